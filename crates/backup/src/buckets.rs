@@ -111,7 +111,10 @@ fn meta<E>(state: StateSummary<'_>, put: Put<'_, E>) -> Result<(), E> {
             put(key, &Revision { main, sub: 0, is_tombstone: false }.encode())?;
         }
     }
-    put(schema::STORAGE_VERSION, storage_version(image).as_bytes())?;
+    // Later releases recognize a database of 3.5 by the lack of this key.
+    if !image.cluster_version.starts_with("3.5.") {
+        put(schema::STORAGE_VERSION, storage_version(image).as_bytes())?;
+    }
     put(schema::TERM, &applied.term.max(1).to_be_bytes())
 }
 

@@ -4,6 +4,7 @@
 //! ```text
 //! out:  storage::transfer::Moment -> export (two passes over history)
 //!       -> etcdfiles::bolt::write -> a client
+//!       a stopped member -> the same with etcdfiles::wal (to_etcd) -> an etcd data dir
 //! in:   a snapshot file -> etcdfiles::bolt::read -> contents -> import
 //!       -> storage::raft::Import -> a member's data dir
 //!       an etcd data dir -> the same with etcdfiles::wal (takeover) -> the same member
@@ -29,3 +30,4 @@ pub mod rewrite;
 mod source;
 pub mod status;
 pub mod takeover;
+pub mod to_etcd;

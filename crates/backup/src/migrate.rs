@@ -26,11 +26,7 @@ const LAST: Version = (3, 7);
 #[derive(Debug, thiserror::Error)]
 #[allow(missing_docs)]
 pub enum MigrateError {
-    #[error(
-        "this is a rusd data dir, which etcd cannot read. To move to etcd, save a snapshot with \
-         `rusd ctl snapshot save FILE` (for an etcd older than 3.7, after `rusd ctl downgrade \
-         enable 3.6`) and restore that with etcd's own etcdutl"
-    )]
+    #[error("this is a rusd data dir, which etcd cannot read. Convert it with `rusd to-etcd`")]
     OfRusd,
     #[error("missing term information")]
     Unknown,

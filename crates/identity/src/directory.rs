@@ -16,6 +16,9 @@ pub(super) const ROLLED_BACK: &str = "SET-BACK";
 /// Marker file: `--force-new-cluster` was applied, and the flag hasn't been removed since.
 const FORCED: &str = "FORCED";
 
+/// Holds the `--wal-dir` of the last start, if it had one.
+const WAL_DIR: &str = "WAL_DIR";
+
 /// Marks the member as removed, so that the next start knows without contacting a peer.
 pub fn mark_removed(member_dir: &Path) {
     mark(&member_dir.join(REMOVED), "this member was permanently removed from the cluster\n");
@@ -70,6 +73,32 @@ pub fn was_forced(member_dir: &Path) -> bool {
 pub(super) fn clear_forced(member_dir: &Path) {
     // Usually there is none.
     let _ = std::fs::remove_file(member_dir.join(FORCED));
+}
+
+/// Records `--wal-dir` for `rusd to-etcd`: etcd would take a member without a WAL for a new one.
+pub fn record_wal_dir(member_dir: &Path, wal_dir: Option<&Path>) {
+    let path = member_dir.join(WAL_DIR);
+    let wal_dir = wal_dir.map(|directory| directory.display().to_string());
+    if recorded_wal_dir(member_dir) == wal_dir {
+        return;
+    }
+    let recorded = match wal_dir {
+        Some(text) => write_synced(&path, text.as_bytes()),
+        None => std::fs::remove_file(&path),
+    };
+    if let Err(error) = recorded {
+        tracing::warn!(%error, "failed to record --wal-dir");
+    }
+}
+
+/// Returns the `--wal-dir` of the last start.
+pub fn recorded_wal_dir(member_dir: &Path) -> Option<String> {
+    std::fs::read_to_string(member_dir.join(WAL_DIR)).ok()
+}
+
+/// Whether the directory has the marker of a removed member.
+pub fn is_removed(member_dir: &Path) -> bool {
+    member_dir.join(REMOVED).exists()
 }
 
 fn mark(path: &Path, text: &str) -> bool {

@@ -77,6 +77,11 @@ pub trait System: Sync {
         Err(unsupported("a file without a name"))
     }
 
+    /// Exchanges the names of two directories atomically.
+    fn exchange(&self, _one: &Path, _other: &Path) -> io::Result<()> {
+        Err(unsupported("an atomic exchange"))
+    }
+
     /// Drops the cached pages of a synced file, which must be open for reading.
     fn drop_page_cache(&self, file: &File) -> io::Result<()> {
         posix::invalidate_pages(file)

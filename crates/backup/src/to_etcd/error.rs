@@ -1,0 +1,139 @@
+//! Why a conversion is refused or fails. Each refusal names a way out.
+
+use crate::contents::ContentsError;
+use crate::export::ExportError;
+use rusd_config::text::os_error_text;
+use rusd_etcdfiles::wal::WalError;
+use rusd_identity::IdentityError;
+use rusd_storage::StorageError;
+use std::io;
+use std::path::{Path, PathBuf};
+
+const REJOIN: &str = "remove this member with `etcdctl member remove`, add it again, and start \
+    etcd on an empty data directory";
+
+/// Something in a member's data that stands in the way.
+#[derive(Clone, Debug, thiserror::Error)]
+#[allow(missing_docs)]
+pub enum Obstacle {
+    #[error(
+        "limits are set, and etcd has none. Remove those in `rusd limit list` with `rusd limit \
+         remove`; --force drops them"
+    )]
+    Limits,
+    #[error(
+        "member {0:x} is a pending voter: it was added, but has not caught up. Start it, or run \
+         `etcdctl member remove {0:x}`; --force makes it a learner"
+    )]
+    PendingVoter(u64),
+    #[error(
+        "the CORRUPT alarm is active. Replace the member that `etcdctl alarm list` names, and run \
+         `etcdctl alarm disarm`; --force keeps the alarm"
+    )]
+    Corrupt,
+    #[error(
+        "this member ran with --wal-dir={0}, and etcd must find its WAL there. Pass that flag; \
+         --force converts for an etcd without it"
+    )]
+    WalDir(String),
+    #[error(
+        "log entry {index} is an uncommitted {what}, which etcd would treat differently. Start \
+         rusd here again until it serves, then stop and convert it; `rusd to-etcd --undo` brings \
+         back the members that its quorum needs. If etcd has a quorum already, {REJOIN}"
+    )]
+    Uncommitted { index: u64, what: &'static str },
+}
+
+impl Obstacle {
+    pub(super) fn can_be_forced(&self) -> bool {
+        !matches!(self, Self::Uncommitted { .. })
+    }
+}
+
+/// Why a conversion, or its reversal, failed.
+#[derive(Debug, thiserror::Error)]
+#[allow(missing_docs)]
+pub enum ToEtcdError {
+    #[error("{}", Vec::from_iter(.0.iter().map(Obstacle::to_string)).join("\n"))]
+    Refused(Vec<Obstacle>),
+    #[error("{} is in use by a running member or another command; stop that first", .0.display())]
+    InUse(PathBuf),
+    #[error("there is no member in {}; check --data-dir", .0.display())]
+    NoMember(PathBuf),
+    #[error("this member's migration from etcd ends at its next start; start rusd once more")]
+    Unfinished,
+    #[error(
+        "this is a canary, and etcd has all its data. End the trial with `etcdctl member remove`"
+    )]
+    Canary,
+    #[error(
+        "this member has not joined its cluster yet. Start it until it serves. If etcd has a \
+         quorum already, {REJOIN}"
+    )]
+    NotJoined,
+    #[error("this member {0}, so its data must not be used. Convert the others; then {REJOIN}")]
+    Excluded(&'static str),
+    #[error("this member is converted for etcd {0} already; run `rusd to-etcd --undo` first")]
+    OtherVersion(String),
+    #[error(
+        "etcd has voted or received entries since the conversion, so rusd's files are stale. Run \
+         etcd on all members; they can then migrate to rusd again"
+    )]
+    Stale,
+    #[error("nothing to undo: {} has no files of rusd that `rusd to-etcd` kept", .0.display())]
+    NothingKept(PathBuf),
+    #[error(
+        "{} has appeared during an interrupted conversion, and is not this member's data. Move it \
+         away, and repeat the command", .0.display()
+    )]
+    Intruder(PathBuf),
+    #[error("verification failed: {} differs from what was written; check the disk", .0.display())]
+    Mismatch(PathBuf),
+    #[error("verification failed: {0}")]
+    Unreadable(#[from] ContentsError),
+    #[error("{action} {}: {}{}", path.display(), os_error_text(.error), advice(.error))]
+    Io { action: &'static str, path: PathBuf, error: io::Error },
+    #[error(transparent)]
+    Kept(#[from] StartRefusal),
+    #[error(transparent)]
+    Wal(#[from] WalError),
+    #[error(transparent)]
+    Export(#[from] ExportError),
+    #[error(transparent)]
+    Store(#[from] StorageError),
+    #[error(transparent)]
+    Identity(#[from] IdentityError),
+}
+
+/// Why rusd must not start on a data dir that `rusd to-etcd` has worked on.
+#[derive(Debug, thiserror::Error)]
+#[allow(missing_docs)]
+pub enum StartRefusal {
+    #[error(
+        "this data directory was converted for etcd {0}, and this program is rusd. Start etcd's \
+         own binary, or run `rusd to-etcd --undo`"
+    )]
+    Converted(String),
+    #[error("`rusd to-etcd` was interrupted in this data directory; run it again")]
+    Interrupted,
+    #[error(
+        "these are the files that `rusd to-etcd` kept, and they lack whatever etcd has \
+         acknowledged since. Move both directories back and run `rusd to-etcd --undo`, which \
+         checks that; or delete {} to use them anyway", .0.display()
+    )]
+    Kept(PathBuf),
+}
+
+fn advice(error: &io::Error) -> &'static str {
+    match error.kind() {
+        io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => {
+            ". Free disk space, and repeat the command; --check says how much is needed"
+        }
+        io::ErrorKind::PermissionDenied => ". Run the command as root, or as the member's user",
+        _ => "",
+    }
+}
+
+pub(super) fn failed(action: &'static str, path: &Path) -> impl Fn(io::Error) -> ToEtcdError {
+    move |error| ToEtcdError::Io { action, path: path.into(), error }
+}
