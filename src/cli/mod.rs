@@ -29,11 +29,13 @@ mod member;
 mod native;
 mod pod_snapshots;
 mod proxy;
+mod records;
 #[cfg(test)]
 mod reference;
 mod restore;
 mod restore_point;
 mod snapshot;
+mod to_etcd;
 mod utl;
 mod version;
 

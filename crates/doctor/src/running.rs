@@ -102,6 +102,16 @@ impl RunningMember {
         Err(command.args(env::args_os().skip(1)).envs(theirs).exec())
     }
 
+    /// Returns a connection to this member.
+    pub fn own_connection(&self) -> Option<LocalConnection> {
+        in_directory_of(&self.process, || Some(connection(&Config::new(&self.flags).ok()?)))
+    }
+
+    /// Returns its command line, without the program.
+    pub fn arguments(&self) -> Vec<String> {
+        self.process.arguments().unwrap_or_default()
+    }
+
     fn all() -> Result<Vec<Self>, DiscoveryError> {
         let mut members = Vec::new();
         let mut foreign = None;

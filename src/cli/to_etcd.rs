@@ -1,0 +1,160 @@
+//! The parts of `rusd to-etcd` that need this host: the member's files, and its command line.
+
+use super::print_stderr;
+use crate::backup::to_etcd::{Summary, ToEtcd, ToEtcdError};
+use crate::config::flags::{self, LegacyFlag};
+use crate::doctor::RunningMember;
+use rusd_ctl::native::NativeCommand;
+use rusd_ctl::status::LocalConnection;
+use rusd_ctl::to_etcd::{Action, Report, Request};
+use rusd_storage::engine::free_bytes;
+use rusd_storage::progress::ProgressTracker;
+use std::error::Error;
+use std::sync::Arc;
+use std::sync::mpsc::{RecvTimeoutError, channel};
+use std::time::Duration;
+
+/// How often the progress of a stage is shown.
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
+
+pub fn command() -> NativeCommand {
+    rusd_ctl::to_etcd::command(on_files, find_member)
+}
+
+fn on_files(request: &Request) -> Result<Option<Report>, Box<dyn Error>> {
+    super::log_at("error");
+    // Each segment takes a descriptor. If the limit stays too low, opening one says so.
+    let _ = rusd_sys::raise_open_file_limit();
+    let progress = Arc::<ProgressTracker>::default();
+    let conversion = ToEtcd {
+        data_dir: request.data_dir.as_deref().expect("the caller has checked it"),
+        wal_dir: request.wal_dir.as_deref(),
+        version: &request.version,
+        force: request.action == Action::Force,
+        on_stage: &|stage| {
+            if request.action != Action::Check {
+                print_stderr(&format!("{stage}\n"));
+            }
+        },
+        progress: Arc::clone(&progress),
+    };
+    let report = std::thread::scope(|scope| {
+        let (_working, ended) = channel::<()>();
+        scope.spawn(move || {
+            while ended.recv_timeout(PROGRESS_INTERVAL) == Err(RecvTimeoutError::Timeout) {
+                if let Some(text) = progress.describe() {
+                    print_stderr(&format!("  {text}\n"));
+                }
+            }
+        });
+        act(&conversion, request.action)
+    });
+    match report {
+        Err(ToEtcdError::InUse(_)) if request.action == Action::Check => Ok(None),
+        report => Ok(Some(report?)),
+    }
+}
+
+fn act(conversion: &ToEtcd<'_>, action: Action) -> Result<Report, ToEtcdError> {
+    let directory = conversion.data_dir.display();
+    let version = conversion.version;
+    let only = |line| Ok(Report { lines: vec![line], ..Report::default() });
+    let done = match action {
+        Action::Undo => {
+            let when = if conversion.undo()? { "again" } else { "already" };
+            return only(format!("{directory} holds rusd's data {when}. Start rusd"));
+        }
+        Action::Check => conversion.check()?.map(|summary| (summary, None)),
+        Action::Convert | Action::Force => {
+            conversion.run()?.map(|(summary, kept)| (summary, Some(kept)))
+        }
+    };
+    let Some((summary, kept)) = done else {
+        return only(format!("{directory} holds etcd's data already"));
+    };
+    let Summary { owner, revision, entries, database_bytes, obstacles, .. } = summary;
+    let mut report = Report::default();
+    report.add_needs(version, database_bytes, summary.learners);
+    if summary.is_out_of_space {
+        report.lines.push("etcd keeps the NOSPACE alarm until `etcdctl alarm disarm`".into());
+    }
+    let Some(kept) = kept else {
+        report.obstacles.extend(obstacles.iter().map(ToString::to_string));
+        report.check_disk("this member", free_bytes(conversion.data_dir), database_bytes);
+        return Ok(report);
+    };
+    report.lines.extend(obstacles.iter().map(|obstacle| format!("Forced: {obstacle}")));
+    report.lines.extend([
+        format!(
+            "Converted member {:x} of cluster {:x} at revision {revision}; log entries after it: \
+             {entries}",
+            owner.member, owner.cluster
+        ),
+        format!("rusd's files are kept in {}", kept.display()),
+        format!(
+            "Start etcd {version} on {directory}, without --rusd-* flags. It serves once a quorum \
+             runs etcd"
+        ),
+    ]);
+    Ok(report)
+}
+
+fn find_member(request: &Request, report: &mut Report) -> Option<LocalConnection> {
+    let version = &request.version;
+    let member = match &request.data_dir {
+        Some(data_dir) => RunningMember::on(data_dir),
+        None => RunningMember::only().ok().flatten(),
+    };
+    let Some(member) = member else {
+        report.lines.push(
+            "No member's flags were checked: for that, run this on its host with its --data-dir"
+                .into(),
+        );
+        return RunningMember::connection().ok().flatten().filter(|_| request.data_dir.is_none());
+    };
+    for argument in member.arguments().iter().filter(|argument| argument.starts_with('-')) {
+        let name = argument.trim_start_matches('-').split('=').next().unwrap_or_default();
+        if let Some(advice) = flag_advice(name, version) {
+            report.flags.push(format!("etcd {version} rejects --{name} of {member}: {advice}"));
+        }
+    }
+    if member.flags.boolean("force-new-cluster") {
+        report.obstacles.push(format!(
+            "{member} has --force-new-cluster, with which etcd removes all other members at each \
+             start. Remove the flag"
+        ));
+    }
+    let wal_dir = member.flags.text("wal-dir");
+    if !wal_dir.is_empty() {
+        report.lines.push(format!("Convert {member} with --wal-dir={wal_dir}"));
+    }
+    member.own_connection()
+}
+
+/// What to do with a flag that rusd accepts and this etcd does not.
+fn flag_advice(name: &str, version: &str) -> Option<String> {
+    let is_oldest = version == "3.5";
+    let plain = name.trim_start_matches("experimental-");
+    let is_v3_discovery = name
+        .strip_prefix("discovery-")
+        .is_some_and(|rest| !rest.starts_with("srv") && rest != "fallback");
+    let is_missing = if is_oldest {
+        is_v3_discovery
+            || ["log-format", "max-learners", "warning-unary-request-duration"].contains(&plain)
+    } else {
+        name.starts_with("proxy") || plain.starts_with("enable-v2")
+    };
+    if is_missing || name.starts_with("rusd-") {
+        return Some("remove it".into());
+    }
+    let former = format!("experimental-{name}");
+    match (version, flags::find_legacy(name)) {
+        ("3.5", _) if name == "feature-gates" => Some("use its --experimental-* flags".into()),
+        ("3.5", _) => flags::find_legacy(&former).map(|_| format!("use --{former}")),
+        (_, Some(LegacyFlag::Renamed(new))) if version == "3.7" || new == "max-learners" => {
+            Some(format!("use --{new}"))
+        }
+        ("3.7", Some(LegacyFlag::Gate(gate))) => Some(format!("set {gate} in --feature-gates")),
+        _ => None,
+    }
+}
