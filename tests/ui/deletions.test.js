@@ -21,7 +21,7 @@ async function putAndDelete(pairs) {
 }
 
 test("deletions are grouped by namespace, and the commands restore them", async (t) => {
-	await member.put("/other/namespaces/kube-system", namespace("kube-system"));
+	for (const prefix of ["/registry", "/other"]) await member.put(`${prefix}/namespaces/kube-system`, namespace("kube-system"));
 	await member.put("/other/namespaces/shop", namespace("shop"));
 	await putAndDelete({
 		"/registry/namespaces/shop": namespace("shop"),

@@ -102,7 +102,10 @@ function scheduled(values, isLeader, place) {
 		isLeader && place?.error && note("warn", `The backups cannot be listed: ${place.error}`),
 		facts([
 			["Destination", place ? h("code", {}, place.directory) : ROOT_ONLY],
-			place && ["Schedule", `every ${duration(place.interval_secs * 1000)}, keeping ${count(place.keep)}`],
+			place && [
+				"Schedule",
+				`every ${duration(place.interval_secs * 1000)}, keeping ${Number.isSafeInteger(place.keep) ? count(place.keep) : "all"}`,
+			],
 			["Newest", time ? `${duration(Math.max(0, Date.now() - time * 1000))} ago` : "none"],
 			time && ["Size", size(values.get("rusd_backup_size_bytes") ?? 0)],
 			["Written since start", count(made)],

@@ -85,7 +85,7 @@ function asks(client) {
 
 /** @type {Column<any>[]} */
 const COLUMNS = [
-	{ name: "Client", by: id, cell: (client) => client.host || h("i", {}, "all others") },
+	{ name: "Client", by: id, cell: (client) => h("span", { class: "host" }, client.host || h("i", {}, "all others")) },
 	{ name: "User", by: (client) => client.user ?? "", cell: (client) => client.user, isWide: true },
 	{ name: "Top requests", by: asks, cell: (client) => h("span", { class: "name" }, asks(client)), isWide: true },
 	figure("Requests", "calls_rate", rate),

@@ -35,7 +35,7 @@ export function cluster(page) {
 						"div",
 						{ role: "status" },
 						health(overview),
-						overview.notes?.map((note) => quiet(note)),
+						overview.notes?.map((note) => quiet(note.split("`").map((part, at) => (at % 2 ? h("code", {}, part) : part)))),
 					),
 					figures(overview, recent),
 				),

@@ -22,8 +22,15 @@ const MAX_KEY_BYTES: usize = 2048;
 /// The most slashes that an `--etcd-prefix` is expected to have.
 const MAX_PREFIX_DEPTH: usize = 8;
 /// The resources that `rusd undo` never restores.
-const TRANSIENT: [&str; 6] =
-    ["events", "leases", "ranges", "masterleases", "peerserverleases", "ipaddresses"];
+const TRANSIENT: [&str; 7] = [
+    "events",
+    "leases",
+    "leasecandidates",
+    "ranges",
+    "masterleases",
+    "peerserverleases",
+    "ipaddresses",
+];
 
 /// Lists the deletions below `prefix`: deleted namespaces first, then the newest.
 #[derive(Default, Deserialize)]
