@@ -1,40 +1,53 @@
 #!/usr/bin/env bash
 # Runs a real Kubernetes apiserver and controller-manager on clusters of 1 and 3 members, started as
 # kubeadm does: with mutual TLS for clients and peers. Exercises them with kubectl and an API client
-# (tools/k8s/walk), then kills members under writes. The last stage restores a destroyed cluster from
-# its continuous backup in MinIO (k8s/restore.sh). Prints "N passed, N failed" last.
+# (tools/k8s/walk), then kills members under writes. Further stages are in k8s/NAME.sh:
 #
-# k8s-test.sh [--members 1|3 | --restore] [--server rusd|etcd] [--keep]
-# --members and --restore run only that stage. KUBE names a directory with Kubernetes' binaries.
-# RUSD_BIN chooses the binary. --server etcd runs the same tests, except the restore and the
-# deltas, on the real etcd, which must pass them, too.
+#   restore      restores a destroyed cluster from its continuous backup in MinIO
+#   decode       compares decoded objects with kubectl's
+#   undo         restores a namespace under a running controller-manager
+#   undo-object  restores single objects, and applies manifests
+#   undo-etcd    restores a namespace on etcd, also from snapshot files
+#   trial        takes etcd through a canary, the live migration and back, under writes
+#   undo-scale   measures an undo in a large store; it runs only if it is named
+#
+# k8s-test.sh [--members 1|3] [--STAGE]... [--server rusd|etcd] [--keep]
+# With --members or --STAGE only those run. KUBE names a directory with Kubernetes' binaries.
+# RUSD_BIN chooses the binary. --server etcd runs the tests of --members, except the deltas, on the
+# real etcd, which must pass them, too. Prints "N passed, N failed" last.
 set -uo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.." || exit
-sizes="1 3" restore=1 server=rusd keep=0
+sizes="" stages="" server=rusd keep=0
 while [ $# -gt 0 ]; do
     case $1 in
-        --members) sizes=${2:?--members needs a number} restore=0; shift 2 ;;
-        --restore) sizes="" restore=1; shift ;;
+        --members) sizes=${2:?--members needs a number}; shift 2 ;;
+        --restore | --decode | --undo | --undo-object | --undo-etcd | --trial | --undo-scale) stages+=" ${1#--}"; shift ;;
         --server) server=${2:?--server needs rusd or etcd}; shift 2 ;;
         --keep) keep=1; shift ;;
-        *) echo "usage: $0 [--members 1|3 | --restore] [--server rusd|etcd] [--keep]" >&2; exit 2 ;;
+        *) echo "usage: $0 [--members 1|3] [--restore|--decode|--trial|--undo[-object|-etcd|-scale]]... [--server rusd|etcd] [--keep]" >&2; exit 2 ;;
     esac
 done
 command -v openssl >/dev/null || { echo "$0: openssl is needed for certificates" >&2; exit 1; }
-[ "$server" = rusd ] || [ -n "$sizes" ] || { echo "$0: only rusd has continuous backup" >&2; exit 2; }
+[ "$server" = rusd ] || [ -z "$stages" ] || { echo "$0: only --members works with --server $server" >&2; exit 2; }
+selected=$sizes$stages
+[ -n "$selected" ] || sizes="1 3" stages="restore decode undo undo-object undo-etcd trial"
 kube=${KUBE:-tools/bin}
-[ -n "${KUBE:-}" ] || tools/build.sh kube-apiserver kubectl ${sizes:+kube-controller-manager} || exit 1
+[ -n "${KUBE:-}" ] || tools/build.sh kube-apiserver kubectl || exit 1
+[ -n "${KUBE:-}" ] || [ "$selected" = " restore" ] || tools/build.sh kube-controller-manager || exit 1
 tools/build.sh k8swalk etcdctl || exit 1
 case $server in
     rusd) bin=${RUSD_BIN:-target/release/rusd}; [ -n "${RUSD_BIN:-}" ] || make build || exit 1 ;;
-    etcd) tools/build.sh etcd || exit 1; bin=tools/bin/etcd restore=0 ;;
+    etcd) tools/build.sh etcd || exit 1; bin=tools/bin/etcd stages="" ;;
     *) echo "$0: no such server: $server" >&2; exit 2 ;;
 esac
-event_ttl=40 compaction=20
 passed=0 failed=0
 dir=$(mktemp -d)
 declare -A pid=()
-clients=() peers=() probes=() more_flags=()
+clients=() peers=() probes=()
+defaults() { # what a stage may set; programs[N] runs as member N, in place of $bin
+    event_ttl=40 compaction=20 programs=() more_flags=() apiserver_flags=() manager_flags=()
+}
+defaults
 
 say() { echo "=== $*"; }
 check() { # check TEXT COMMAND...
@@ -46,8 +59,9 @@ eventually() { # eventually SECONDS COMMAND...
     until "$@"; do [ "$SECONDS" -lt "$end" ] || return 1; sleep 0.2; done
 }
 slay() { [ -z "${pid[$1]:-}" ] || { kill -9 "${pid[$1]}"; wait "${pid[$1]}"; unset "pid[$1]"; } 2>/dev/null; }
+slay_all() { local name; for name in "${!pid[@]}"; do slay "$name"; done; }
 cleanup() {
-    local name; for name in "${!pid[@]}"; do slay "$name"; done
+    slay_all
     if [ $keep = 1 ]; then echo "kept: $dir"; else rm -rf "$dir"; fi
 }
 trap cleanup EXIT
@@ -89,7 +103,7 @@ member_flags() { # member_flags MEMBER: sets `flags` to those of kubeadm's manif
 }
 start() { # start MEMBER
     member_flags "$1"
-    "$bin" "${flags[@]}" >>"$run/m$1.log" 2>&1 </dev/null &
+    "${programs[$1]:-$bin}" "${flags[@]}" >>"$run/m$1.log" 2>&1 </dev/null &
     pid[m$1]=$!
 }
 healthy() { # healthy MEMBER, as the kubelet asks it
@@ -120,7 +134,8 @@ count_walker() { # count_walker OUTPUT STATUS NAME
     if [ "$2" != 0 ] && ! grep -q '^  FAIL' "$1"; then check "$3 came to its end" false; fi
 }
 
-boot() { # boot SIZE DIRECTORY: members and apiserver
+boot() { boot_members "$@"; start_apiserver; }
+boot_members() { # boot_members SIZE DIRECTORY
     local i ports
     size=$1 run=$dir/$2
     mkdir -p "$run/certs"
@@ -134,7 +149,6 @@ boot() { # boot SIZE DIRECTORY: members and apiserver
     check "who has no certificate is refused" eventually 30 refused "certificate required" stranger
     apiserver_port=${ports[3 * size]} manager_port=${ports[3 * size + 1]}
     tools/bin/k8swalk prepare "$run" "$apiserver_port" || exit 1
-    start_apiserver
 }
 start_apiserver() {
     # The advertised address is in a range reserved for documentation: nothing connects to it.
@@ -143,7 +157,7 @@ start_apiserver() {
         --cert-dir="$run/certs" --token-auth-file="$run/tokens.csv" --authorization-mode=RBAC \
         --service-account-issuer=https://kubernetes.default.svc --service-account-key-file="$run/sa.key" \
         --service-account-signing-key-file="$run/sa.key" --service-cluster-ip-range=10.96.0.0/16 --event-ttl="${event_ttl}s" \
-        --etcd-compaction-interval="${compaction}s" --vmodule=store=4,watcher=4 >>"$run/apiserver.log" 2>&1 </dev/null &
+        --etcd-compaction-interval="${compaction}s" --vmodule=store=4,watcher=4 "${apiserver_flags[@]}" >>"$run/apiserver.log" 2>&1 </dev/null &
     pid[apiserver]=$!
     check "the apiserver is ready" eventually 120 ready
     if ! ready; then tail -5 "$run/apiserver.log"; echo "$passed passed, $((failed + 1)) failed"; exit 1; fi
@@ -151,7 +165,7 @@ start_apiserver() {
 start_manager() {
     "$kube/kube-controller-manager" --kubeconfig="$run/kubeconfig" --service-account-private-key-file="$run/sa.key" \
         --root-ca-file="$run/certs/apiserver.crt" --bind-address=127.0.0.1 --secure-port="$manager_port" --cert-dir="$run/certs" \
-        --leader-elect=true --use-service-account-credentials=true >"$run/controller-manager.log" 2>&1 </dev/null &
+        --leader-elect=true --use-service-account-credentials=true "${manager_flags[@]}" >"$run/controller-manager.log" 2>&1 </dev/null &
     pid[controller-manager]=$!
     check "the controller-manager leads" eventually 120 manager_leads
 }
@@ -229,6 +243,9 @@ metric() { # metric NAME: its value on the first member, once that has applied a
     tools/bin/etcdctl --endpoints="$(url 1)" get none >/dev/null
     curl -s --max-time 10 "http://127.0.0.1:${probes[0]}/metrics" | awk -v name="$1" '$1 == name { value = $2 } END { printf "%.0f\n", value }'
 }
+revision() { metric etcd_debugging_mvcc_current_revision; }
+is_uploaded() { [ "$(metric rusd_backup_uploaded_revision)" -ge "$1" ]; }
+is_past() { [ "$EPOCHSECONDS" -gt "$1" ]; }
 create_pod() { # a pod with two containers and their usual settings
     local name i env containers=""
     for name in app proxy; do
@@ -315,21 +332,15 @@ for wanted in $sizes; do
     check "the apiserver never fell back to pages" silent "falling back"
     check "nor found a feature missing" silent "feature is not supported|not support"
     check "nor an event without what was before" silent "PrevKv=nil"
-    for name in "${!pid[@]}"; do slay "$name"; done
+    slay_all
 done
-if [ "$restore" = 1 ]; then
-    say "$server, 3 members: restore from continuous backup"
-    # shellcheck source=scripts/k8s/restore.sh
-    . scripts/k8s/restore.sh
-    tools/minio.sh
-    if [ -x tools/bin/minio ]; then
-        restore_stage
-    elif [ -n "${CI:-}" ] || [ -z "$sizes" ]; then
-        check "MinIO is installed" false
-    else
-        echo "  skipped: the restore needs MinIO" | tee -a "${RUSD_SKIPPED:-/dev/null}"
-    fi
-fi
+for stage in $stages; do
+    say "$stage"
+    # shellcheck source=/dev/null
+    if . "scripts/k8s/$stage.sh"; then "${stage//-/_}_stage"; else check "the stage is loaded" false; fi
+    slay_all
+    defaults
+done
 [ $failed = 0 ] || { echo "--- why"; tail -40 "$dir/check.log"; }
 echo "$passed passed, $failed failed"
 [ $failed = 0 ]

@@ -11,11 +11,7 @@ start_minio() { # start_minio PORT: with an empty bucket, its credentials and a 
     pid["minio"]=$!
     eventually 60 curl -fs -o /dev/null "http://127.0.0.1:$1/minio/health/cluster"
 }
-metric() { curl -fs "http://127.0.0.1:${probes[0]}/metrics" | awk -v name="$1" '$1 == name { printf "%.0f\n", $2 }'; }
-has_metric() { [ -n "$(metric "$1")" ]; }
-revision() { metric etcd_debugging_mvcc_current_revision; }
-is_uploaded() { [ "$(metric rusd_backup_uploaded_revision)" -ge "$1" ]; }
-is_past() { [ "$EPOCHSECONDS" -gt "$1" ]; }
+has_metric() { curl -fs "http://127.0.0.1:${probes[0]}/metrics" | grep -c "^$1 "; }
 
 shop_kinds=configmaps,secrets,serviceaccounts,services,deployments
 fill_shop() {
@@ -49,6 +45,15 @@ watch_sees_a_write() {
 
 restore_stage() {
     local i port created deleted lost point
+    tools/minio.sh
+    if [ ! -x tools/bin/minio ]; then
+        if [ -n "${CI:-}$selected" ]; then
+            check "MinIO is installed" false
+        else
+            echo "  skipped: the restore needs MinIO" | tee -a "${RUSD_SKIPPED:-/dev/null}"
+        fi
+        return
+    fi
     port=$(tools/bin/k8swalk ports 1)
     bucket="s3://backups/k8s?endpoint=http://127.0.0.1:$port"
     check "MinIO is ready" start_minio "$port"

@@ -4,6 +4,8 @@
 //	k8swalk ports N                          prints N free ports
 //	k8swalk prepare DIR PORT                 writes keys, a token and a kubeconfig for an apiserver on PORT
 //	k8swalk leader URL,URL,..                prints the number (from 1) of the leader
+//	k8swalk fill URL N NAMESPACE...          stores N applications of 100 objects in each, without an apiserver
+//	k8swalk drop URL NAMESPACE               deletes one of those as Kubernetes would
 //	k8swalk walk  -kubeconfig F -members U   bulk writes, lists, races, expiry; every watch event is checked
 //	k8swalk storm -kubeconfig F -members U   writes while members are killed; no acknowledged write may be lost
 //	k8swalk judge -apiserver-metrics ...     checks that the apiserver uses the expected RPCs
@@ -70,7 +72,7 @@ type session struct {
 
 func main() {
 	if len(os.Args) < 2 {
-		fmt.Fprintln(os.Stderr, "usage: k8swalk ports|prepare|leader|walk|storm|judge ...")
+		fmt.Fprintln(os.Stderr, "usage: k8swalk ports|prepare|leader|fill|drop|walk|storm|judge ...")
 		os.Exit(2)
 	}
 	if err := run(os.Args[1], os.Args[2:]); err != nil {
@@ -89,6 +91,10 @@ func run(command string, arguments []string) error {
 		return prepare(arguments)
 	case "leader":
 		return printLeader(ctx, arguments)
+	case "fill":
+		return fill(ctx, arguments)
+	case "drop":
+		return drop(ctx, arguments)
 	case "walk", "storm", "judge":
 	default:
 		return fmt.Errorf("no such command: %s", command)
