@@ -34,7 +34,8 @@ sample_widget() { # sample_widget NAME: with random strings from the pieces that
 }
 
 like_kubectl() { # like_kubectl KEY FLAGS...: kubectl gets the object in its stored version
-    decoded "$@" >"$run/ours.yaml" && sed '/^spec:/,$d' "$run/ours.yaml" | k get -f - -o yaml "${@:2}" | diff - "$run/ours.yaml" &&
+    decoded "$@" >"$run/ours.yaml" && sed '/^spec:/,$d' "$run/ours.yaml" >"$run/name.yaml" &&
+        k get -f "$run/name.yaml" -o yaml "${@:2}" | diff - "$run/ours.yaml" &&
         sed -n 's/^kind: //p' "$run/ours.yaml" >>"$run/compared"
 }
 like_local_kubectl() { # like_local_kubectl KEY: for JSON in a version that is stored, but not served
@@ -85,7 +86,7 @@ versions: [{name: v1, served: true, storage: true, schema: {openAPIV3Schema: {ty
     check "an object of every other kind is created" sample_kinds
     for key in $(sample_keys); do
         case $key in
-            /registry/apiextensions.k8s.io/* | /registry/apiregistration.k8s.io/*) check "$key" like_local_kubectl "$key" ;;
+            /registry/apiextensions.k8s.io/*) check "$key" like_local_kubectl "$key" ;;
             # The API server may update its own objects between the two reads.
             *) check "$key" eventually 3 like_kubectl "$key" ;;
         esac

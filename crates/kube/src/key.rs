@@ -13,6 +13,15 @@ const IRREGULAR: [(&str, &str); 5] = [
     ("services/endpoints", "endpoints"),
     ("services/specs", "services"),
 ];
+const TRANSIENT: [&str; 7] = [
+    "events",
+    "leases",
+    "leasecandidates",
+    "masterleases",
+    "peerserverleases",
+    "ranges",
+    "ipaddresses",
+];
 /// Resources whose directory shows where an unusual prefix ends, if the value does not.
 const WELL_KNOWN: &str = "configmaps controllerrevisions cronjobs daemonsets deployments endpoints \
     endpointslices events ingresses jobs leases masterleases namespaces nodes \
@@ -59,6 +68,11 @@ impl<'a> Key<'a> {
             namespace,
             name,
         })
+    }
+
+    /// Whether it belongs to an event, a lease or an allocator, whose old state must not return.
+    pub fn is_transient(&self) -> bool {
+        TRANSIENT.contains(&self.directory)
     }
 
     /// Splits a key under any prefix, so that the parts agree with the object in `value`. For an

@@ -115,9 +115,9 @@ fn deep_or_swelling_values_are_refused() {
 #[test]
 fn secrets_stay_hidden_in_diffs_and_when_damaged() {
     let value = secret("swordfish");
-    let copies = |text: &str| text.matches("sword").count() + text.matches("c3dvcm").count();
+    let copies = |text: &str| text.matches("swordf").count() + text.matches("c3dvcm").count();
     assert_eq!(copies(&REVEALING.show(SECRET_KEY, &value, 1).expect("valid")), 4);
-    let change = HIDING.compare(b"any", &value, &secret("swordplay")).expect("valid");
+    let change = HIDING.compare(b"any", &value, &secret("swordfight")).expect("valid");
     assert_eq!(copies(&change.old) + copies(&change.new), 0);
     assert_eq!(change.new.matches("(hidden, changed)").count(), 4);
     for at in 0..value.len() {

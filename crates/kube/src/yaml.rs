@@ -13,6 +13,9 @@ use std::io;
 /// kubectl escapes characters from this one on, such as emoji, and libyaml does not. They are
 /// escaped beforehand, with this character in place of the backslash.
 const FIRST_ESCAPED: char = '\u{10000}';
+/// libyaml indents a closing quote after a Unicode line separator, and kubectl does not. This marks
+/// the end of such indentation.
+const UNINDENT: char = '\u{10001}';
 /// YAML 1.1 reads these as null, booleans or floats.
 const KEYWORDS: [&str; 39] = [
     "", "~", "null", "Null", "NULL", "true", "True", "TRUE", "false", "False", "FALSE", "y", "Y",
@@ -39,7 +42,8 @@ pub fn limited(value: &Value, max_bytes: usize) -> Option<String> {
     // This flushes. Ending the stream too could add a line `...`.
     emitter.emit(Event::document_end(true)).ok()?;
     drop(emitter);
-    Some(String::from_utf8_lossy(&output.bytes).replace(FIRST_ESCAPED, "\\"))
+    let text = String::from_utf8_lossy(&output.bytes).replace(FIRST_ESCAPED, "\\");
+    Some(text.split(UNINDENT).map(|part| part.trim_end_matches(' ')).collect())
 }
 
 struct Output {
@@ -117,6 +121,8 @@ fn string(text: &str) -> Event {
         scalar(&escaped, ScalarStyle::DoubleQuoted)
     } else if text.contains('\n') {
         scalar(text, ScalarStyle::Literal)
+    } else if text.ends_with(['\u{2028}', '\u{2029}']) {
+        scalar(&format!("{text}{UNINDENT}"), ScalarStyle::SingleQuoted)
     } else if KEYWORDS.contains(&text) || is_number(text) || is_timestamp(text) {
         scalar(text, ScalarStyle::DoubleQuoted)
     } else {
