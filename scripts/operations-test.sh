@@ -7,6 +7,7 @@
 # The runbooks run on a cluster with TLS, users, continuous backup and a past (operations/past.sh).
 #
 # operations-test.sh     RUSD_BIN chooses the binary. SEED repeats the past and the runbooks' order.
+#                        RUNBOOKS="age_cluster migrate" runs only those.
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
 bin=${RUSD_BIN:-target/release/rusd}
@@ -26,28 +27,19 @@ SECONDS=0
 . scripts/operations/harness.sh
 # shellcheck source=scripts/operations/past.sh
 . scripts/operations/past.sh
+# shellcheck source=scripts/operations/etcd.sh
+. scripts/operations/etcd.sh
 create_hosts "$bin"
+mount_volumes
 start_object_store
 
 pages=()
 for page in docs/*.md; do
-    # These are for developers: their blocks are make targets. package-test.sh runs those of bundles.md.
-    case $page in docs/bundles.md | docs/envelope.md | docs/etcd-tests.md | docs/releasing.md | docs/testing.md) ;; *) pages+=("$page") ;; esac
+    # These are for developers: their blocks are make targets. package-test.sh runs those of bundles.md,
+    # and k8s-test.sh those of kubernetes.md.
+    case $page in docs/bundles.md | docs/kubernetes.md | docs/envelope.md | docs/etcd-tests.md | docs/releasing.md | docs/testing.md) ;; *) pages+=("$page") ;; esac
 done
 extract_blocks "${pages[@]}"
-
-has_value() { admin "etcdctl get $1 --print-value-only" && expect "^$2\$" 1; }
-has_voters() { admin "etcdctl member list" && expect . "$1" && expect ', started, .*, false$' "$1"; }
-member_id() { admin "etcdctl member list" && grep ", $1, " "$WORK/output" | cut -d, -f1; }
-current_revision() { admin "etcdctl get greeting -w fields" && sed -n 's/^"Revision" : //p' "$WORK/output"; }
-# Only rusd has the metric rusd_server_version.
-all_members_run() { # all_members_run rusd|etcd
-    healthy a b c
-    admin 'curl -fsS --cacert pki/ca.crt --cert pki/root.crt --key pki/root.key {http://10.0.0.1,http://10.0.0.2,http://10.0.0.3}:2379/metrics >metrics
-        grep -E "^(etcd|rusd)_server_version" metrics'
-    expect ^etcd_ 3
-    if [ "$1" = rusd ]; then expect ^rusd_ 3; else expect ^rusd_ 0; fi
-}
 
 bootstrap() {
     run install#debian-package.1
@@ -231,11 +223,6 @@ alarms_and_limits() {
     run disaster-recovery#corrupt-alarm.2
 }
 
-install_certificate_on_d() {
-    run tls#create-certificates.2
-    run tls#install-certificates.1 d
-}
-
 start_d() {
     run membership#add-a-member.3
     install_certificate_on_d
@@ -320,9 +307,9 @@ authenticate() {
     admin "echo secret | etcdctl user passwd root --interactive=false && etcdctl auth enable"
 }
 
-go_back_to_etcd() {
+restore_to_etcd() {
     local step
-    for step in 2 3 4; do run "migration#back-to-etcd.$step"; done
+    for step in 2 3 4; do run "migration#back-to-etcd-with-a-snapshot.$step"; done
     all_members_run etcd
     has_data a b c
 }
@@ -346,29 +333,29 @@ migrate() {
     local host volume
     # etcd preallocates its write-ahead log, and each step keeps a copy of the data.
     for volume in "${volumes[@]}"; do mount --options-mode=ignore -o remount,size=1G "$volume"; done
-    run migration#back-to-etcd.1
+    run migration#back-to-etcd-with-a-snapshot.1
     admin "ETCDCTL_ENDPOINTS=http://10.0.0.1:2379 etcdctl snapshot save former.db
         /opt/etcd/etcdutl snapshot status former.db -w json"
     expect '"version":"3.6.0"'
     admin "etcdctl downgrade cancel"
 
-    go_back_to_etcd
+    login=--user=root:secret convert_to_etcd
+    has_data a b c
     become_etcd_server offline
+    start_canary
+    has_data d
+    end_canary
     run migration#from-etcd-with-downtime.1
     run migration#from-etcd-with-downtime.2
     all_members_run rusd
     has_value written-by-etcd offline
 
-    go_back_to_etcd
+    restore_to_etcd
     become_etcd_server live
     for host in a b c; do
         echo ETCD_RUSD_TAKE_OVER_USER=root:secret >>"$WORK/$host/etc/default/etcd"
     done
-    run migration#from-etcd-live.1
-    run migration#from-etcd-live.2 a b c
-    all_members_run rusd
-    run migration#from-etcd-live.3
-    all_members_run rusd
+    migrate_live
     has_value written-by-etcd live
 }
 
@@ -377,6 +364,12 @@ grpc_proxy
 enable_tls
 run authentication#enable-authentication.1
 enable_continuous_backup
+if [ -n "${RUNBOOKS:-}" ]; then
+    rewrite_data
+    write_marker a
+    for name in $RUNBOOKS; do runbook "$name"; done
+    exit
+fi
 runbook age_cluster
 shuffle renew_certificates restart_and_upgrade replace_member lose_quorum back_up_and_restore restore_to_a_time \
     alarms_and_limits change_members proxy_and_discovery authenticate

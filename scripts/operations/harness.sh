@@ -1,5 +1,6 @@
 # shellcheck shell=bash
-# Extracts command blocks from docs/ and runs them on simulated hosts. Sourced by operations-test.sh.
+# Extracts command blocks from docs/ and runs them on simulated hosts. Sourced by operations-test.sh
+# and k8s/trial-hosts.sh.
 #
 # A host is a directory, $WORK/HOST, a small volume and two loopback addresses. `admin` is the
 # operator's workstation. Before a block runs, it is translated:
@@ -11,6 +12,7 @@
 #   URL=s3://...          becomes a bucket of MinIO, behind tools/throttle
 #   CLUSTER=...           becomes the member list that the previous block printed
 #   rusd doctor           gets --data-dir, since it sees the members of all hosts
+#   to-etcd --check       gets $login, and the timeouts that sudo drops
 #   -o etcd               is dropped
 #   # repeat until ...    retries its line
 #
@@ -70,6 +72,12 @@ create_hosts() { # create_hosts RUSD
         mkdir -p "$WORK/$host"/{etc/default,etc/systemd/system,home,opt/etcd,run,var/lib/etcd}
         touch "$WORK/$host/home/rusd_0.0.0_amd64.deb" "$WORK/$host/exports"
         ln -s "$PWD"/tools/bin/{etcd,etcdctl,etcdutl} "$WORK/$host/opt/etcd/"
+    done
+}
+
+mount_volumes() {
+    local host
+    for host in "${!number[@]}"; do
         mount -t tmpfs -o "size=$VOLUME_SIZE,mode=755" tmpfs "$WORK/$host/var/lib/etcd"
         volumes+=("$WORK/$host/var/lib/etcd")
     done
@@ -115,7 +123,7 @@ translate() { # translate HOST: from stdin to stdout
         -e "s/127\.0\.0\.1:/$net.10$n:/g; s/,127\.0\.0\.1( |$)/,127.0.0.1,$net.100\1/g; ${addresses}s/\b10\.0\.0\./$net./g" \
         -e "s/:2379\b/:$CLIENT_PORT/g; s/:2380\b/:$PEER_PORT/g" \
         -e "s#endpoint=https:#endpoint=http:#; s#^URL='?s3:.*#URL='${BACKUP_URL/&/\\\&}'#; s/^TIME=.*/TIME=@${moment:-}/; s/^POINT=.*/POINT=${point:-}/" \
-        -e "s#^CLUSTER=.*#CLUSTER=${members:-}#" -e 's/^(.*[^ ]) +# repeat until .*/until \1; do sleep 0.2; done/'
+        -e "s#^CLUSTER=.*#CLUSTER=${members:-}#; s/to-etcd --check/& --{dial,command}-timeout=20s ${login:-}/" -e 's/^(.*[^ ]) +# repeat until .*/until \1; do sleep 0.2; done/'
 }
 
 # Starts the commands on stdin as a background job. They see the variables that earlier commands
@@ -220,6 +228,24 @@ crash() { # crash HOST...
         kill -9 "$(cat "$WORK/$host/run/rusd.pid")"
         eventually stopped "$host"
     done
+}
+
+has_value() { admin "etcdctl get $1 --print-value-only" && expect "^$2\$" 1; }
+has_voters() { admin "etcdctl member list" && expect . "$1" && expect ', started, .*, false$' "$1"; }
+member_id() { admin "etcdctl member list" && grep ", $1, " "$WORK/output" | cut -d, -f1; }
+current_revision() { admin "etcdctl get greeting -w fields" && sed -n 's/^"Revision" : //p' "$WORK/output"; }
+# Only rusd has the metric rusd_server_version.
+all_members_run() { # all_members_run rusd|etcd
+    healthy a b c
+    admin 'curl -fsS --cacert pki/ca.crt --cert pki/root.crt --key pki/root.key {http://10.0.0.1,http://10.0.0.2,http://10.0.0.3}:2379/metrics >metrics
+        grep -E "^(etcd|rusd)_server_version" metrics'
+    expect ^etcd_ 3
+    if [ "$1" = rusd ]; then expect ^rusd_ 3; else expect ^rusd_ 0; fi
+}
+
+install_certificate_on_d() {
+    run tls#create-certificates.2
+    run tls#install-certificates.1 d
 }
 
 require_all_blocks_ran() {
