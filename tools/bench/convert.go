@@ -53,8 +53,11 @@ func toEtcd(r *Round) (report.Sample, error) {
 		"peak_mib": float64(cmd.ProcessState.SysUsage().(*syscall.Rusage).Maxrss) / 1024, "plain_peak_mib": mib(member.PeakBytes),
 	}
 
-	// etcd starts on the result. In a run without etcd, rusd takes it over again.
-	r.cluster.Server = r.env.Servers[0]
+	etcd := r.env.Servers[0]
+	if etcd.Name != "etcd" {
+		return sample, nil
+	}
+	r.cluster.Server = etcd
 	if err := r.start(); err != nil {
 		return nil, err
 	}
