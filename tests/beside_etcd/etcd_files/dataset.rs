@@ -154,7 +154,8 @@ async fn hash(client: &Client, revision: i64) -> HashKvResponse {
 /// the hash that it cached at compaction.
 pub async fn read_contents(client: &Client) -> Stock {
     let now = hash(client, 0).await;
-    let (revision, compact_revision) = (now.hash_revision, now.compact_revision);
+    let revision = now.header.expect("a header").revision;
+    let compact_revision = now.compact_revision;
     let mut hashes = Vec::new();
     let first = compact_revision.max(1) + 1;
     for at in
