@@ -12,6 +12,7 @@ mod pings;
 pub mod profiles;
 pub mod serve;
 mod ui;
+mod ui_queries;
 mod vars;
 
 use crate::grpc::middleware::Middleware;
@@ -47,10 +48,10 @@ const DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
 /// Serves everything on the client port except gRPC. The gateway dispatches to `middleware`.
 pub fn client_router(api: Api, middleware: &Middleware) -> Router {
     let server = api.server.clone();
-    let routes = metrics_router(api)
+    let routes = metrics_router(api.clone())
         .merge(version_router(server.clone()))
         .merge(vars::router(server.clone()));
-    let routes = routes.merge(revisions_router(server.clone())).merge(ui::router(server.clone()));
+    let routes = routes.merge(revisions_router(server.clone())).merge(ui::router(api));
     let has_ui = server.config.ui.access != UiAccess::Off;
     let routes = routes.fallback(move |request: Request| not_found_with_hint(request, has_ui));
     let routes = if server.config.enable_pprof { routes.merge(profiles::router()) } else { routes };
@@ -91,7 +92,9 @@ async fn handle_client_request(
     let mut response = match gateway.filter(|_| is_for_gateway && redirect.is_none()) {
         Some(gateway) => gateway.answer(&conn, request).await,
         None => {
-            drain_body(std::mem::take(request.body_mut())).await;
+            if !request.uri().path().starts_with(ui_queries::PATH) {
+                drain_body(std::mem::take(request.body_mut())).await;
+            }
             match redirect {
                 _ if request.method() == Method::OPTIONS => StatusCode::OK.into_response(),
                 Some(redirect) => redirect,

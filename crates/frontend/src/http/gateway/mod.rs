@@ -28,6 +28,7 @@ use crate::grpc::middleware::{Middleware, RequestBody};
 use axum::body::Body;
 use axum::extract::Request;
 use axum::response::Response;
+pub(super) use error::unary_error;
 use http::{HeaderMap, HeaderValue, Method, StatusCode, Version, header};
 use response::JsonResponse;
 use rusd_transport::RemotePeer;

@@ -21,16 +21,6 @@ const MIN_KEYS_PER_FOLDER: usize = 5;
 const MAX_KEY_BYTES: usize = 2048;
 /// The most slashes that an `--etcd-prefix` is expected to have.
 const MAX_PREFIX_DEPTH: usize = 8;
-/// The resources that `rusd undo` never restores.
-const TRANSIENT: [&str; 7] = [
-    "events",
-    "leases",
-    "leasecandidates",
-    "ranges",
-    "masterleases",
-    "peerserverleases",
-    "ipaddresses",
-];
 
 /// Lists the deletions below `prefix`: deleted namespaces first, then the newest.
 #[derive(Default, Deserialize)]
@@ -74,11 +64,10 @@ impl StoreQuery for Deletions {
                 etcd_prefix = find_etcd_prefix(store, name);
             }
             let object = etcd_prefix.as_deref().and_then(|prefix| Key::parse(prefix, key));
-            let built_in = object.filter(|key| key.group.is_empty()).map(|key| key.resource);
-            if built_in.is_some_and(|resource| TRANSIENT.contains(&resource)) {
+            if object.is_some_and(|key| key.is_transient()) {
                 return;
             }
-            let is_namespace = built_in == Some("namespaces");
+            let is_namespace = object.is_some_and(|key| key.directory == "namespaces");
             let name = if is_namespace { key } else { name };
             if folders.len() >= 2 * max_folders && !folders.contains_key(name) {
                 folders = ranked(std::mem::take(&mut folders)).take(max_folders).collect();
