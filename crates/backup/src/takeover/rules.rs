@@ -7,6 +7,7 @@
 //! | previous values, leases | check no permissions | 3.5.30, 3.6.11 |
 //! | nested puts | pass under NOSPACE | 3.5.33, 3.6.14, 3.7.1 |
 //! | a read that fails | fails the txn only on the member that proposed it | 3.7.0 |
+//! | an inverted range | may be denied, depending on the order of the grants | none |
 
 use super::requests::{self, RequestError};
 use crate::contents::Contents;
@@ -69,6 +70,9 @@ impl ApplyRules {
     }
 
     fn differs(&self, txn: &Txn, user: &str) -> bool {
+        if !may_do_anything(user) && has_inverted_range(txn) {
+            return true;
+        }
         if !self.is_before_3_7 {
             return self.may_lack_space && has_only_nested_puts(txn);
         }
@@ -82,10 +86,27 @@ impl ApplyRules {
         let exists = range.revision == 0
             || (self.oldest_readable..=self.newest_readable).contains(&range.revision);
         // All members check the permissions for a compare.
-        let is_permitted = matches!(user, "" | "root")
+        let is_permitted = may_do_anything(user)
             || txn.compare.iter().any(|c| c.key == range.key && c.range_end == range.range_end);
         !exists || !is_permitted
     }
+}
+
+/// Entries name no user while authentication is disabled.
+fn may_do_anything(user: &str) -> bool {
+    matches!(user, "" | "root")
+}
+
+/// Whether some range of this txn ends at or before its start.
+pub fn has_inverted_range(txn: &Txn) -> bool {
+    let is_inverted = |key: &[u8], end: &[u8]| !matches!(end, [] | [0]) && end <= key;
+    txn.compare.iter().any(|compare| is_inverted(&compare.key, &compare.range_end))
+        || operations(txn).any(|operation| match operation {
+            Operation::Range(range) => is_inverted(&range.key, &range.range_end),
+            Operation::DeleteRange(delete) => is_inverted(&delete.key, &delete.range_end),
+            Operation::Txn(nested) => has_inverted_range(&nested.0),
+            Operation::Put(_) => false,
+        })
 }
 
 /// Whether earlier releases skip some of the checks of this txn.
@@ -161,6 +182,10 @@ mod tests {
             assert!(rules("3.7.0", &[]).check(&txn, "ann").is_ok());
             assert_eq!(rules("3.6.0", &[]).check(&txn, "ann").is_ok(), fits, "{txn:?}");
         }
+        let inverted = Range { key: "b".into(), range_end: "a".into(), ..Range::default() };
+        let inverted = txn(&[put(false), Operation::Range(inverted)]);
+        assert!(rules("3.7.0", &[]).differs(&inverted, "ann"));
+        assert!(!rules("3.7.0", &[]).differs(&inverted, "root"));
         let grant = Command::RoleGrantPermission(command::RoleGrantPermission::default());
         assert!(rules("3.7.0", &[]).check(&grant, "").is_err());
     }

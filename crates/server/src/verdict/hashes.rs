@@ -8,6 +8,7 @@
 use super::etcd::{self, PageError};
 use super::{Stop, Verdict};
 use crate::{Error, Server};
+use bytes::Bytes;
 use rusd_health::{CanaryStop, Hash};
 use rusd_storage::command::{MemberRecord, Range};
 use rusd_storage::mvcc::ReadError;
@@ -41,6 +42,12 @@ enum Inconclusive {
     Compaction,
     #[error("too few etcd members respond")]
     TooFew,
+}
+
+/// The result for one member, and the revision that it holds for.
+enum Comparison {
+    Equal(i64),
+    Different(i64),
 }
 
 struct Comparer<'a> {
@@ -98,16 +105,16 @@ impl Comparer<'_> {
             if spares_leader || etcd::version(dialer, member).await.is_none() {
                 continue;
             }
-            match self.difference(member, own).await {
-                Ok(None) => {
-                    self.record_match(own.revision, member, &differing);
+            match self.compare(member, own).await {
+                Ok(Comparison::Equal(revision)) => {
+                    self.record_match(revision, member, &differing);
                     return Ok(());
                 }
-                Ok(Some(revision)) if differing.len() + 1 >= majority => {
+                Ok(Comparison::Different(revision)) if differing.len() + 1 >= majority => {
                     self.stop(revision);
                     return Ok(());
                 }
-                Ok(Some(_)) => differing.push(member),
+                Ok(Comparison::Different(_)) => differing.push(member),
                 Err(cause @ Inconclusive::Compaction) if differing.is_empty() => return Err(cause),
                 Err(cause) => failure = cause,
             }
@@ -124,24 +131,40 @@ impl Comparer<'_> {
         {
             return Ok(Hash { hash, revision, compact_revision });
         }
-        let (hash, compact_revision, revision) = run_blocking(|| store.hash_kv(0))?;
+        self.scan(0)
+    }
+
+    /// Hashes the canary's store. Here and for etcd, revision 0 is the newest.
+    fn scan(&self, revision: i64) -> Result<Hash, ReadError> {
+        let store = self.server.state.store();
+        let (hash, compact_revision, revision) =
+            run_blocking(|| store.hash_kv_in_steps(revision, &mut || {}))?;
         Ok(Hash { hash, revision, compact_revision })
     }
 
-    /// Returns a revision at which the member differs from the canary; `None` if they agree.
-    async fn difference(
-        &mut self,
-        member: &MemberRecord,
-        own: Hash,
-    ) -> Result<Option<i64>, Inconclusive> {
-        // By its number, etcd would answer a compacted revision with that compaction's hash.
-        let asked = if own.revision == own.compact_revision { 0 } else { own.revision };
-        let body = format!("{{\"revision\":{asked}}}").into();
+    async fn fetch(&mut self, member: &MemberRecord, revision: i64) -> Result<Bytes, PageError> {
+        let body = format!("{{\"revision\":{revision}}}").into();
         let dialer = &self.server.consensus.links().dialer;
         let began = Instant::now();
         let page =
             etcd::get(dialer, &member.peer_urls, "/members/hashkv", body, HASH_TIMEOUT).await;
         self.cost += began.elapsed();
+        page
+    }
+
+    async fn compare(
+        &mut self,
+        member: &MemberRecord,
+        mut own: Hash,
+    ) -> Result<Comparison, Inconclusive> {
+        // By its number, etcd would answer a compacted revision with that compaction's hash.
+        let mut asked = if own.revision == own.compact_revision { 0 } else { own.revision };
+        let mut page = self.fetch(member, asked).await;
+        // The member lags, or has rejected a write that the canary has applied.
+        if matches!(&page, Err(PageError::Status(_, text)) if text.contains("future revision")) {
+            asked = 0;
+            page = self.fetch(member, asked).await;
+        }
         let page: Value = serde_json::from_slice(&page?).map_err(|_| Inconclusive::Malformed)?;
         let newest = page["header"]["revision"].as_i64().ok_or(Inconclusive::Malformed)?;
         // The hash does not show that the canary has rejected etcd's last write.
@@ -149,17 +172,19 @@ impl Comparer<'_> {
             self.server.read.linearizable().await?;
             let revision = self.server.state.store().revision();
             if newest > revision {
-                return Ok(Some(revision + 1));
+                return Ok(Comparison::Different(revision + 1));
             }
+        }
+        if asked == 0 && newest != own.revision {
+            own = self.scan(newest)?;
         }
         // etcd omits zeros.
         let number = |name: &str| page[name].as_i64().unwrap_or(0);
-        let hashed = if asked == 0 { newest } else { asked };
-        if (hashed, number("compact_revision")) != (own.revision, own.compact_revision) {
+        if number("compact_revision") != own.compact_revision {
             return Err(Inconclusive::Compaction);
         }
         if number("hash") == i64::from(own.hash) {
-            return Ok(None);
+            return Ok(Comparison::Equal(own.revision));
         }
         if own.compact_revision > 0 && !self.has_older_key(own.revision)? {
             return Err(Inconclusive::Compaction);
@@ -171,7 +196,7 @@ impl Comparer<'_> {
             etcd_hash = number("hash"),
             "the hash of an etcd member differs"
         );
-        Ok(Some(own.revision))
+        Ok(Comparison::Different(own.revision))
     }
 
     /// Without such a key, etcd also hashes whatever its compactions have not erased yet.
@@ -191,7 +216,7 @@ impl Comparer<'_> {
     fn record_match(&self, revision: i64, member: &MemberRecord, differing: &[&MemberRecord]) {
         let hex = |member: &MemberRecord| format!("{:x}", member.id);
         let members = self.server.state.members();
-        self.verdict.disputed.lock().take_if(|disputed| *disputed < revision);
+        self.verdict.disputed.lock().take_if(|(disputed, _)| *disputed < revision);
         let mut found = self.verdict.found.lock();
         if found.hash_matches == 0 {
             tracing::info!(member = hex(member), revision, "the canary's hash matches etcd's");
@@ -211,11 +236,8 @@ impl Comparer<'_> {
         if let Some(matched) = self.verdict.found.lock().matched_revision {
             reason.push(format!("the last match was at revision {matched}"));
         }
-        if let Some(disputed) = *self.verdict.disputed.lock() {
-            reason.push(format!(
-                "after revision {disputed} the canary rejected a txn that etcd may accept before \
-                 3.5.33, 3.6.14 and 3.7.1"
-            ));
+        if let Some((disputed, txn)) = *self.verdict.disputed.lock() {
+            reason.push(format!("a possible cause after revision {disputed} is {txn}"));
         }
         let stop = Stop {
             index: self.server.state.applied().unwrap_or_default().index,

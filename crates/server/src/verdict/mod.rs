@@ -45,8 +45,8 @@ pub struct Verdict {
     applied: Mutex<AppliedRevisions>,
     /// What the background tasks have found.
     found: Mutex<Canary>,
-    /// The revision before the last txn that an earlier patch release of etcd may have accepted.
-    disputed: Mutex<Option<i64>>,
+    /// The last txn that etcd may have applied differently, and the revision before it.
+    disputed: Mutex<Option<(i64, &'static str)>>,
     dispute: Notify,
 }
 
@@ -126,8 +126,8 @@ impl Translator for Verdict {
         }
         match translated {
             Ok(proposal) => {
-                if proposal.as_ref().is_some_and(|one| follow::is_disputed(state, one)) {
-                    *self.disputed.lock() = Some(state.store().revision());
+                if let Some(txn) = proposal.as_ref().and_then(|one| follow::dispute(state, one)) {
+                    *self.disputed.lock() = Some((state.store().revision(), txn));
                     self.dispute.notify_one();
                 }
                 Ok(proposal)

@@ -142,15 +142,20 @@ impl Interpreter {
     }
 }
 
-/// Whether this will be rejected by a check that earlier patch releases of etcd may lack.
-pub fn is_disputed(state: &State, proposal: &Proposal) -> bool {
-    let Some(command @ Command::Txn(txn)) = &proposal.command else { return false };
-    let is_denied = || {
-        state.precheck_auth(&proposal.user, proposal.auth_revision, command)
-            == AuthPrecheck::LikelyDenied
-    };
-    (rules::has_only_nested_puts(txn) && state.has_alarm(AlarmType::Nospace))
-        || (rules::has_newer_checks(txn, true) && is_denied())
+/// Describes a txn that etcd may apply differently, for a reason that its log does not show.
+pub fn dispute(state: &State, proposal: &Proposal) -> Option<&'static str> {
+    let Some(command @ Command::Txn(txn)) = &proposal.command else { return None };
+    let is_denied = state.precheck_auth(&proposal.user, proposal.auth_revision, command)
+        == AuthPrecheck::LikelyDenied;
+    if (is_denied && rules::has_newer_checks(txn, true))
+        || (rules::has_only_nested_puts(txn) && state.has_alarm(AlarmType::Nospace))
+    {
+        return Some("a rejected txn that etcd may accept before 3.5.33, 3.6.14 and 3.7.1");
+    }
+    let may_be_denied = !is_denied
+        && rules::has_inverted_range(txn)
+        && state.auth().must_be_root(&proposal.user).is_err();
+    may_be_denied.then_some("a txn with an inverted range, for which etcd may deny permission")
 }
 
 /// Whether an undecodable request is an auth change that etcd rejects at apply. It logs invalid
