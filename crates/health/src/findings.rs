@@ -84,6 +84,13 @@ impl CheckContext<'_> {
         }
         match () {
             () if self.cluster.has_quorum => Vec::new(),
+            () if up < needed && self.reachable().any(|member| member.is_canary) => {
+                let text = format!(
+                    "No quorum is reachable from here: {up} of {voters} voters, {needed} needed. \
+                     The canary's host may be cut off: check on the hosts of the etcd members."
+                );
+                vec![Finding { name: "no_majority", members: names(&lost), text, next: Vec::new() }]
+            }
             () if up < needed => {
                 let text = format!(
                     "Quorum lost: {up} of {voters} voters reachable, {needed} needed. Writes \
@@ -357,7 +364,12 @@ impl CheckContext<'_> {
             ),
         };
         let text = format!("{tolerance} Add or remove a member.");
-        let next = vec![self.connection.rusd("add NAME --peer-urls=URL")];
+        // `rusd add` is for clusters of rusd.
+        let next = if self.reachable().any(|member| member.is_canary) {
+            vec![self.ctl("member list")]
+        } else {
+            vec![self.connection.rusd("add NAME --peer-urls=URL")]
+        };
         vec![Finding { name: "even_voters", members: Vec::new(), text, next }]
     }
 }

@@ -51,6 +51,8 @@ pub struct Observer {
     any: Client,
     members: Vec<Member>,
     clients: HashMap<u64, Client>,
+    /// The given endpoints that have not responded yet.
+    unidentified: Vec<String>,
 }
 
 impl Observer {
@@ -58,14 +60,33 @@ impl Observer {
         let any = quiet_client(&settings).await?;
         let request_timeout =
             if has_timeout_flag { settings.command_timeout } else { REQUEST_TIMEOUT };
-        let mut observer =
-            Self { settings, request_timeout, any, members: Vec::new(), clients: HashMap::new() };
+        let unidentified = settings.endpoints.clone();
+        let mut observer = Self {
+            settings,
+            request_timeout,
+            any,
+            members: Vec::new(),
+            clients: HashMap::new(),
+            unidentified,
+        };
         // Advertised URLs may not resolve from here, so prefer the given endpoints.
-        let known =
-            join_all(observer.settings.endpoints.iter().map(|endpoint| observer.known(endpoint)))
-                .await;
-        observer.clients = known.into_iter().flatten().collect();
+        observer.identify().await;
         Ok(observer)
+    }
+
+    async fn identify(&mut self) {
+        let known = join_all(self.unidentified.iter().map(|endpoint| self.known(endpoint))).await;
+        let mut is_unknown = known.iter().map(Option::is_none);
+        self.unidentified.retain(|_| is_unknown.next() == Some(true));
+        self.clients.extend(known.into_iter().flatten());
+    }
+
+    /// Whether this is a canary without a known endpoint. It publishes a name, but no client URL.
+    fn is_hidden(&self, member: &Member) -> bool {
+        member.is_learner
+            && !member.name.is_empty()
+            && member.client_ur_ls.is_empty()
+            && !self.clients.contains_key(&member.id)
     }
 
     fn deadline(&self) -> Deadline {
@@ -93,13 +114,11 @@ impl Observer {
             Err(failure) if self.members.is_empty() => return Err(failure.into()),
             Err(_) => {}
         }
-        // A canary publishes a name, but no client URL.
-        let (hidden, listed): (Vec<_>, Vec<_>) = self.members.iter().partition(|member| {
-            member.is_learner
-                && !member.name.is_empty()
-                && member.client_ur_ls.is_empty()
-                && !self.clients.contains_key(&member.id)
-        });
+        if self.members.iter().any(|member| self.is_hidden(member)) {
+            self.identify().await;
+        }
+        let (hidden, listed): (Vec<_>, Vec<_>) =
+            self.members.iter().partition(|member| self.is_hidden(member));
         let seen = join_all(listed.into_iter().map(|member| self.sample(member, prefix))).await;
         let (mut members, mut refusal) = (Vec::new(), None);
         for (seen, client, why) in seen {
@@ -111,8 +130,10 @@ impl Observer {
             members.push(seen);
             refusal = refusal.or(why);
         }
+        let is_partial = members.iter().any(|sample| sample.clients.is_some());
+        let scope = if is_partial { " for some members" } else { "" };
         let mut notes: Vec<String> = refusal
-            .map(|why| format!("Clients and slow requests unavailable: {why}."))
+            .map(|why| format!("Clients and slow requests unavailable{scope}: {why}."))
             .into_iter()
             .collect();
         for Member { name, .. } in hidden {
