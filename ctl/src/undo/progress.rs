@@ -33,6 +33,7 @@ impl Progress {
 
 /// A progress bar on stderr. It is redrawn on a terminal; a log gets a line now and then.
 pub struct ProgressBar {
+    count: usize,
     total: usize,
     printed_at: Instant,
     is_line_open: bool,
@@ -40,11 +41,12 @@ pub struct ProgressBar {
 
 impl ProgressBar {
     pub fn new(total: usize) -> Self {
-        Self { total: total.max(1), printed_at: Instant::now(), is_line_open: false }
+        Self { count: 0, total: total.max(1), printed_at: Instant::now(), is_line_open: false }
     }
 
-    pub fn set(&mut self, count: usize) {
-        let total = self.total;
+    pub fn advance(&mut self, more: usize) {
+        self.count += more;
+        let Self { count, total, .. } = *self;
         let bar = "#".repeat(BAR_WIDTH * count / total);
         let line = format!("[{bar:BAR_WIDTH$}] {:3}% {count}/{total}", 100 * count / total);
         if std::io::stderr().is_terminal() {

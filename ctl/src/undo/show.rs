@@ -18,6 +18,7 @@ Warning: these are Kubernetes' keys, and a plain undo writes them back as they w
   - Kubernetes marks an object before it deletes it. One that returns as Terminating vanishes again.
   - A wide prefix also reverts other namespaces, and the allocators of node ports and cluster IPs.
   - The garbage collector may delete dependents again, unless you stop kube-controller-manager.
+  - Objects share a revision, so a controller may miss some of them until it is restarted.
 `rusd undo --namespace=NAME` avoids all this; add --object=RESOURCE/NAME for one object.";
 
 #[derive(Serialize)]

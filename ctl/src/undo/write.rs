@@ -140,11 +140,6 @@ impl<'a> Writer<'a> {
         }
     }
 
-    /// How many changes were written or skipped.
-    pub fn processed(&self) -> usize {
-        (self.done.written + self.done.skipped) as usize
-    }
-
     /// Writes one transaction's changes, splitting them if the cluster's limits are lower than the
     /// defaults.
     pub async fn write(&mut self, group: Vec<Event>) -> Result<(), RpcError> {

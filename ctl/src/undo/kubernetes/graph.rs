@@ -1,6 +1,6 @@
 //! The objects as they were before the deletion, what each depends on, and which are selected.
 
-use super::object::{Object, OwnerReference, is_never_restored, plural};
+use super::object::{Object, OwnerReference, plural};
 use super::request::Request;
 use crate::exit::{FAILED, Outcome, fail};
 use crate::native::USAGE_ERROR;
@@ -9,6 +9,10 @@ use crate::undo::cluster::{Cluster, Pages};
 use crate::undo::past::Past;
 use rusd_kube::Key;
 use std::collections::{HashMap, HashSet};
+use std::time::Duration;
+
+/// A busy garbage collector deletes dozens of objects in this time.
+const COLLECTOR_OBSERVATION: Duration = Duration::from_secs(2);
 
 /// An object is identified by its index in `objects`.
 pub struct Graph {
@@ -33,6 +37,26 @@ impl Graph {
         request: &Request,
         root: &str,
     ) -> Outcome<Self> {
+        let graph = Self::read_once(past, cluster, request, root).await?;
+        // The dependents that a cluster-scoped object still has are not read, so none can be saved.
+        if request.namespace.is_none() && cluster.is_some() && !request.controllers_stopped {
+            tokio::time::sleep(COLLECTOR_OBSERVATION).await;
+            let later = Self::read_once(past, cluster, request, root).await?;
+            if later.selected.len() > graph.selected.len() {
+                let message =
+                    "Kubernetes is still deleting the dependents. Wait until they are gone";
+                return fail(FAILED, message);
+            }
+        }
+        Ok(graph)
+    }
+
+    async fn read_once(
+        past: &Past,
+        cluster: Option<&Cluster>,
+        request: &Request,
+        root: &str,
+    ) -> Outcome<Self> {
         let prefix = &request.prefix;
         let namespace = request.namespace.as_deref();
         // A cluster-scoped object can have dependents anywhere. Read only those that were deleted.
@@ -46,7 +70,7 @@ impl Graph {
             }
         }
         let wanted = |bytes: &[u8]| match Key::parse(prefix, bytes) {
-            Some(key) if is_never_restored(&key) => false,
+            Some(key) if key.is_transient() => false,
             Some(Key { namespace: None, .. }) => true,
             Some(_) if namespace.is_none() => !survivors.contains(bytes),
             Some(key) => key.namespace == namespace,

@@ -145,13 +145,6 @@ impl fmt::Display for Object {
     }
 }
 
-/// Whether a key belongs to an event, a lease or an allocator.
-pub fn is_never_restored(key: &Key<'_>) -> bool {
-    let resources = ["events", "leases", "leasecandidates", "masterleases", "peerserverleases"];
-    key.group.is_empty()
-        && (resources.contains(&key.resource) || matches!(key.resource, "ranges" | "ipaddresses"))
-}
-
 /// The regular plural of a lower-case kind. A plural is returned unchanged.
 pub fn plural(name: &str) -> String {
     match name.strip_suffix('y') {

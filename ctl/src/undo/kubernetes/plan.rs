@@ -90,7 +90,12 @@ impl<'a> Plan<'a> {
                 plan.actions[index] = Some(Action::Skip);
             }
         }
+        // While the collector is at work, it may be about to delete an encrypted dependent.
+        let is_pending =
+            |index: usize| graph.owners[index].iter().any(|owner| plan.restores(*owner));
+        let is_collecting = plan.with(Action::Exists).any(is_pending);
         for index in encrypted {
+            plan.has_hidden_references |= is_collecting;
             if cluster.is_some() && plan.current(index).is_none() {
                 plan.note_encrypted(index);
             }
@@ -214,7 +219,9 @@ impl<'a> Plan<'a> {
         } else if let Some(taken) = self.surroundings.taken_addresses(object) {
             let action = if writes { Action::Blocked } else { Action::Restore };
             self.decide(index, action, format!("{taken}. A manifest from --output gets a new one"));
-        } else if let Some(reason) = self.surroundings.volume_problem(object) {
+        } else if self.current(index).is_none()
+            && let Some(reason) = self.surroundings.volume_problem(object)
+        {
             self.decide(index, Action::Restore, reason);
         } else if writes && let Some(reason) = self.surroundings.node_problem(object) {
             self.doomed.insert(index);

@@ -1,6 +1,7 @@
 //! Writes a plan, and verifies the result by planning again. A run keeps no state of its own, so
 //! after an interruption the next one continues from what it finds.
 
+use super::graph::Graph;
 use super::plan::{Action, Plan};
 use super::schedule::{Position, STOP, Schedule};
 use super::show;
@@ -9,9 +10,9 @@ use crate::print::{stderr_escaped, stderr_line};
 use crate::undo::cli::KeyRange;
 use crate::undo::cluster::Cluster;
 use crate::undo::progress::ProgressBar;
-use crate::undo::txn_size::TxnSize;
 use crate::undo::write::{Writer, read_current};
-use std::collections::BTreeSet;
+use futures::stream::{self, StreamExt};
+use std::collections::{BTreeSet, HashMap};
 use std::time::Duration;
 use tokio::time::sleep;
 
@@ -24,6 +25,10 @@ const SETTLE_TIME: Duration = Duration::from_secs(3);
 const LEASE_OBSERVATION: Duration = Duration::from_secs(5);
 /// A further pass restores what a deletion in progress has removed during the previous one.
 const MAX_PASSES: usize = 3;
+/// Concurrent transactions, which share the members' disk syncs.
+const MAX_IN_FLIGHT: usize = 64;
+/// Objects that are written together. Few, so that dependents follow their owners closely.
+const BATCH_OBJECTS: usize = 256;
 
 pub async fn run(cluster: &Cluster, mut plan: Plan<'_>, revision: i64) -> Outcome {
     let Plan { graph, request, .. } = plan;
@@ -70,37 +75,63 @@ async fn check_stopped(cluster: &Cluster, prefix: &str) -> Outcome {
 
 async fn write(cluster: &Cluster, plan: &Plan<'_>, schedule: &Schedule<'_>) -> Outcome {
     let root = KeyRange::prefixed(&plan.graph.objects[plan.graph.root].kv.key);
-    let mut writer = Writer::new(cluster, cluster.current_revision(&root).await?);
+    let planned = cluster.current_revision(&root).await?;
+    let commit = |indexes: Vec<usize>| async move {
+        let changes = indexes.iter().map(|index| schedule.change(*index)).collect();
+        Writer::new(cluster, planned).write(changes).await.map(|()| indexes.len())
+    };
     let mut bar = ProgressBar::new(schedule.steps.len());
-    let mut pause = Duration::ZERO;
-    let same_family =
-        |one: &(Position, usize), other: &(Position, usize)| one.0.family == other.0.family;
+    // An interrupted run may have written the previous wave just now.
+    let is_resumed = (plan.request.object.is_none() || plan.has_hidden_references)
+        && plan.with(Action::Exists).next().is_some();
+    let mut pause = if is_resumed { WAVE_PAUSE } else { Duration::ZERO };
     for wave in schedule.steps.chunk_by(|one, other| one.0.wave == other.0.wave) {
         if !plan.request.controllers_stopped {
             sleep(pause).await;
         }
         pause = WAVE_PAUSE + PAUSE_PER_OBJECT.mul_f64(wave.len() as f64);
-        let mut size = TxnSize::default();
-        let mut batch = Vec::new();
-        for family in wave.chunk_by(same_family) {
-            let changes: Vec<_> = family.iter().map(|(_, index)| schedule.change(*index)).collect();
-            let mut trial = size;
-            if changes.iter().any(|change| trial.starts_new_txn(change, cluster.max_txn_ops.get()))
-            {
-                size = TxnSize::default();
-            }
-            for change in changes {
-                if size.starts_new_txn(&change, cluster.max_txn_ops.get()) && !batch.is_empty() {
-                    writer.write(std::mem::take(&mut batch)).await?;
-                    bar.set(writer.processed());
-                }
-                batch.push(change);
+        let ranks = wave.chunk_by(|one, other| one.0.family.0 == other.0.family.0);
+        let batches = ranks.flat_map(|steps| steps.chunks(BATCH_OBJECTS));
+        for round in batches.flat_map(|steps| rounds(plan.graph, steps)) {
+            let mut commits = stream::iter(round).map(commit).buffer_unordered(MAX_IN_FLIGHT);
+            while let Some(count) = commits.next().await {
+                bar.advance(count?);
             }
         }
-        writer.write(batch).await?;
-        bar.set(writer.processed());
     }
     Ok(())
+}
+
+/// Groups objects into rounds of independent transactions.
+///
+/// A transaction has at most one object of each resource. Kubernetes resumes a watch after the
+/// revision of its last event, so an informer whose watch ends within a transaction would never
+/// see the rest. Within that limit an object joins its owner, before a controller can miss it.
+fn rounds(graph: &Graph, steps: &[(Position, usize)]) -> Vec<Vec<Vec<usize>>> {
+    let mut rounds: Vec<Vec<Vec<usize>>> = Vec::new();
+    let mut places: HashMap<usize, (usize, usize)> = HashMap::new();
+    for &(_, index) in steps {
+        let earlier = || graph.dependencies(index).filter_map(|other| places.get(&other).copied());
+        let differs =
+            |other: &usize| graph.objects[*other].resource != graph.objects[index].resource;
+        let (round, txn) = match earlier().max() {
+            Some(last)
+                if earlier().all(|place| place == last || place.0 < last.0)
+                    && rounds[last.0][last.1].iter().all(differs) =>
+            {
+                last
+            }
+            last => {
+                let round = last.map_or(0, |(round, _)| round + 1);
+                rounds.resize(rounds.len().max(round + 1), Vec::new());
+                rounds[round].push(Vec::new());
+                (round, rounds[round].len() - 1)
+            }
+        };
+        rounds[round][txn].push(index);
+        places.insert(index, (round, txn));
+    }
+    rounds
 }
 
 /// Fails unless the written objects are intact. Returns how many Kubernetes has replaced or

@@ -17,7 +17,8 @@
 //!
 //! **Other controllers** create what they miss: pods, empty claims, default accounts. The API
 //! server refuses that while the Namespace is absent, so it is written last. In a namespace that
-//! exists, claims precede workloads, and an owner shares a transaction with its dependents.
+//! exists, claims precede workloads, and dependents follow their owner at once. A controller may
+//! still add pods in between, and then removes the surplus.
 //!
 //! **The namespace controller** reads the Namespace again before each pass, and leaves an active
 //! one alone. A pass in progress cannot be stopped, so a terminating one is refused.
@@ -225,9 +226,12 @@ impl<'a> Schedule<'a> {
                 _ => Stage::Readable,
             };
             let rank = rank(object);
+            // During a pause, a StatefulSet would create an empty claim of the same name.
+            let is_urgent = object.is(&["persistentvolumeclaims"])
+                && plan.surroundings.has_active_namespace(object);
             let after = |dependency: usize| {
                 let mut position = *positions.get(&dependency)?;
-                position.wave.1 += usize::from(self.is_exposed(dependency));
+                position.wave.1 += usize::from(self.is_exposed(dependency) && !is_urgent);
                 Some(Position { depth: position.depth + 1, rank, ..position })
             };
             let position = graph.dependencies(index).filter_map(after).max();
@@ -250,6 +254,8 @@ fn rank(object: &Object) -> u8 {
     match object {
         _ if object.is(FIXED_UID) => 0,
         _ if object.is_custom() => 3,
+        // A Deployment would create its current ReplicaSet again, but not an old one.
+        _ if object.is(&["replicasets"]) && object.decode()["spec"]["replicas"] == 0 => 3,
         _ if object.is_controller() || object.is(&["pods"]) => 2,
         _ => 1,
     }
