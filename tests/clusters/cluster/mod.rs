@@ -30,6 +30,7 @@ mod restored;
 mod resumed;
 mod top;
 mod undo;
+mod undo_kubernetes;
 mod versions;
 mod voters;
 mod wiped;

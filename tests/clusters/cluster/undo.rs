@@ -39,7 +39,7 @@ pub fn json_lines(ended: &RunOutput) -> Vec<Value> {
     ended.stdout.lines().map(|line| serde_json::from_str(line).expect("JSON")).collect()
 }
 
-async fn all(client: &Client, prefix: &str) -> Vec<KeyValue> {
+pub async fn all(client: &Client, prefix: &str) -> Vec<KeyValue> {
     let end = [&prefix.as_bytes()[..prefix.len() - 1], &[prefix.as_bytes()[prefix.len() - 1] + 1]]
         .concat();
     let request =
