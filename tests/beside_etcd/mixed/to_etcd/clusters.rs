@@ -24,7 +24,7 @@ for_each_version!(long:
     the_first_member_can_return,
 );
 
-const FLAGS: [&str; 1] = ["--strict-reconfig-check=false"];
+const FLAGS: [&str; 2] = ["--strict-reconfig-check=false", "--bcrypt-cost=4"];
 
 /// Checks that these members run etcd, agree, and have no alarm.
 async fn assert_healthy(cluster: &Cluster, which: &[usize], etcd: Etcd) {
