@@ -1,7 +1,7 @@
 //! Reads the keys and values that a Kubernetes API server stores, without I/O.
 //!
-//! [`decode`] turns protobuf, JSON and CBOR into one tree, shaped as `kubectl get -o json`. [`View`]
-//! prepares a value for people, and [`Key`] splits a key. Any bytes are safe to pass.
+//! [`decode`] turns protobuf, JSON and CBOR into one tree, shaped as `kubectl get -o json`.
+//! [`View`] prepares a value for people, and [`Key`] splits a key. Any bytes are safe to pass.
 
 mod budget;
 mod cbor;
