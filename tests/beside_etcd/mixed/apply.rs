@@ -365,9 +365,12 @@ async fn a_takeover_refuses_a_disputed_txn(etcd: Etcd) {
     cluster.start(0);
     // Only from then on does etcd handle SIGTERM.
     cluster.members[0].process().wait_line("successfully notified init daemon").await;
+    // Before 3.7, etcd replays the txn without its read, and so applies the put after all.
+    let expected = Some(if etcd == Etcd::V3_7 { b"1" } else { b"2" }.to_vec());
+    assert_eq!(retry("a read", || client.get("a")).await, expected);
     cluster.terminate(0).await;
     cluster.members[0].binary = rusd_testkit::rusd();
     cluster.start(0);
     cluster.wait_ready(0).await;
-    assert_eq!(retry("a read", || client.get("a")).await, Some(b"1".to_vec()));
+    assert_eq!(retry("a read", || client.get("a")).await, expected);
 }
