@@ -342,7 +342,8 @@ async fn a_takeover_refuses_a_disputed_txn(etcd: Etcd) {
         client.maintenance.clone().defragment(DefragmentRequest {}).await.ok()?;
         let (_, body) =
             http_request(&cluster.members[0].client_url(), "GET", "/version", "").await?;
-        let is_decided = !body.contains("not_decided") && !body.contains("unknown");
+        let is_decided =
+            etcd == Etcd::V3_5 || body.contains(&format!("\"storage\":\"{}", etcd.version()));
         is_decided.then_some(())
     })
     .await;
