@@ -117,7 +117,7 @@ func (env *Env) runScenario(ctx context.Context, s Scenario, workloads map[strin
 		}
 	}()
 	for _, server := range env.Servers {
-		if s.Prepare == nil || ctx.Err() != nil {
+		if s.Prepare == nil || s.RusdOnly && server.Name != "rusd" || ctx.Err() != nil {
 			continue
 		}
 		env.logf("%s: filling %s", s.ID, server.Name)
