@@ -26,6 +26,7 @@
 //! | `rusd limit` | `limits/` |
 //! | `rusd history`, `rusd diff`, `rusd undo`, `rusd snapshot get` | `undo/` |
 //! | `rusd add`, `rusd replace` | `members/` |
+//! | `rusd to-etcd` | `to_etcd.rs` |
 //!
 //! ```text
 //! args: arguments -> a command of tree.rs, its flags -> commands: the implementations
@@ -45,6 +46,7 @@ pub mod native;
 mod print;
 mod settings;
 pub mod status;
+pub mod to_etcd;
 pub mod top;
 mod tree;
 pub mod undo;
