@@ -285,6 +285,10 @@ async fn refuses_an_untested_version() {
             () = trial.assert_exits(1, "untested etcd version") => {}
         }
     }
+    trial.cluster.kill(trial.canary);
+    trial.start_etcd().await;
+    remove_with_retry(&trial.cluster, 0, trial.id).await;
+    trial.assert_unharmed().await;
 }
 
 /// etcd raises its cluster version only once every member reports the new one.

@@ -181,9 +181,10 @@ async fn a_canary_keeps_the_rules_of_raft() {
         script.request("POST /raft/snapshot", "3.7.0", &body).await;
     }
     script.trial.assert_exits(1, "cannot catch up").await;
+    script.trial.cluster.start(script.trial.canary);
+    assert!(script.accepts(3, put(12, (11, next), b'd')).await);
 
     // A leader lacks what is committed.
-    script.trial.cluster.start(script.trial.canary);
     let forked = Message { from: 3, to: script.trial.id, ..message(APPEND, 13, (13, end.1)) };
     script.request("POST /raft", "3.7.0", &forked.encode_to_vec()).await;
     script.trial.assert_exits(1, "log conflict").await;

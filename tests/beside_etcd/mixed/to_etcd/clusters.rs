@@ -4,6 +4,7 @@ use super::{client, expect, start_etcd, switch, to_etcd};
 use crate::etcd_files::dataset::{fill, read_contents, rng};
 use crate::etcd_files::load::Load;
 use crate::mixed::harness::{Etcd, rusd_at, secure};
+use rusd::pb::etcdserverpb::{AlarmRequest, AlarmType, alarm_request::AlarmAction};
 use rusd_testkit::cluster::Cluster;
 use rusd_testkit::linearizability::clients::Shared;
 use rusd_testkit::linearizability::recording::{self, Recording};
@@ -22,6 +23,7 @@ for_each_version!(long:
     killed_under_load_and_converted_in_every_order,
     an_old_cluster_goes_to_etcd_twice,
     the_first_member_can_return,
+    each_refusal_has_a_way_out,
 );
 
 const FLAGS: [&str; 2] = ["--strict-reconfig-check=false", "--bcrypt-cost=4"];
@@ -211,4 +213,50 @@ async fn obstacles_are_named_and_can_be_overridden(etcd: Etcd) {
     assert!(listed.iter().any(|member| member.id == pending && member.is_learner), "{listed:?}");
     expect(&cluster.etcdctl(&["alarm", "disarm"]), 0, "NOSPACE");
     client(&cluster, 0).put("k", "w").await.expect("a put");
+}
+
+/// Follows the advice for a member that has not joined, a pending voter and a corrupt member.
+async fn each_refusal_has_a_way_out(etcd: Etcd) {
+    let mut cluster = Cluster::prepare(3, &FLAGS);
+    cluster.start(2);
+    eventually("a wait for peers", || async { cluster.log(2).contains("waiting").then_some(()) })
+        .await;
+    cluster.terminate(2).await;
+    expect(&to_etcd(&cluster, 2, etcd, &[]), 1, "has not joined");
+    cluster.start_all();
+    cluster.wait_all().await;
+    cluster.make_leader(0).await;
+    client(&cluster, 0).put("k", "v").await.expect("a put");
+
+    let url = format!("http://127.0.0.1:{}", ports::free());
+    let pending = add_url_with_retry(&cluster, 0, &url, false).await;
+    let member_id = id_of(&cluster, 0, 2).await;
+    let alarm = AlarmRequest {
+        action: AlarmAction::Activate.into(),
+        member_id,
+        alarm: AlarmType::Corrupt.into(),
+    };
+    client(&cluster, 2).maintenance.alarm(alarm).await.expect("an alarm");
+    cluster.terminate(2).await;
+    let refused = to_etcd(&cluster, 2, etcd, &[]);
+    expect(&refused, 1, "is a pending voter");
+    expect(&refused, 1, "the CORRUPT alarm is active");
+    remove_with_retry(&cluster, 0, pending).await;
+    remove_with_retry(&cluster, 0, member_id).await;
+    expect(&ctl(&cluster, &[0], &["alarm", "disarm"]), 0, "");
+    client(&cluster, 1).put("cleared", "").await.expect("a put");
+    for member in [1, 0] {
+        cluster.terminate(member).await;
+        switch(&mut cluster, member, etcd);
+    }
+
+    cluster.wait_ready(0).await;
+    add_with_retry(&cluster, 0, 2, false).await;
+    client(&cluster, 1).get("k").await.expect("a read");
+    std::fs::remove_dir_all(&cluster.members[2].data_dir).expect("wiped");
+    cluster.members[2].flags.push("--initial-cluster-state=existing".into());
+    start_etcd(&mut cluster, 2, etcd);
+    cluster.wait_all().await;
+    assert_healthy(&cluster, &[0, 1, 2], etcd).await;
+    assert_eq!(client(&cluster, 2).get("k").await.expect("a read"), Some("v".into()));
 }

@@ -204,6 +204,39 @@ const FOLLOWED: &[(&str, &str)] = &[
         "it can be restored with that flag",
         "beside_etcd/etcd_files/damaged.rs a_copied_database_is_restored_as_it_says",
     ),
+    (
+        "start etcd on an empty data directory",
+        "beside_etcd/mixed/to_etcd/clusters.rs each_refusal_has_a_way_out",
+    ),
+    (
+        "--force makes it a learner",
+        "beside_etcd/mixed/to_etcd/clusters.rs each_refusal_has_a_way_out",
+    ),
+    ("--force keeps the alarm", "beside_etcd/mixed/to_etcd/clusters.rs each_refusal_has_a_way_out"),
+    (
+        "Start it until it serves",
+        "beside_etcd/mixed/to_etcd/clusters.rs each_refusal_has_a_way_out",
+    ),
+    (
+        "migration from etcd ends at its next start",
+        "beside_etcd/etcd_files/takeover.rs an_interrupted_start_begins_again_and_a_running_etcd_is_left_alone",
+    ),
+    ("A canary raises no alarm", "beside_etcd/mixed/harm.rs raises_no_alarm_without_space"),
+    (
+        "the canary cannot catch up",
+        "beside_etcd/mixed/scripted.rs a_canary_keeps_the_rules_of_raft",
+    ),
+    (
+        "add it again as a learner",
+        "beside_etcd/mixed/canary.rs exits_with_damaged_data_and_can_be_replaced",
+    ),
+    ("belongs to a canary", "beside_etcd/mixed/canary.rs refuses_to_start_by_mistake"),
+    (
+        "A canary must be added with --learner",
+        "beside_etcd/mixed/canary.rs refuses_to_start_by_mistake",
+    ),
+    ("untested etcd version", "beside_etcd/mixed/canary.rs refuses_an_untested_version"),
+    ("the cluster runs rusd", "beside_etcd/mixed/forgotten.rs a_migration_ends_the_canary"),
 ];
 
 /// Phrases that mark a message as advising an action on members or data.
