@@ -135,12 +135,13 @@ fn recognize_canaries(cluster: &mut Cluster) {
 
 /// Requests the (serializable) member list from all endpoints. The first response wins.
 async fn list(inspector: &Inspector) -> Outcome<Option<pb::MemberListResponse>> {
+    let limit = inspector.timeout_per_member.max(REQUEST_TIMEOUT);
     let requests = inspector.endpoints().iter().map(|endpoint| async move {
         let request = async {
             let client = inspector.client(endpoint).await?;
-            client.members(false, Some(Instant::now() + REQUEST_TIMEOUT)).await
+            client.members(false, Some(Instant::now() + limit)).await
         };
-        timeout(REQUEST_TIMEOUT, request).await
+        timeout(limit, request).await
     });
     let mut responses: FuturesUnordered<_> = requests.collect();
     let mut error = None;
