@@ -29,7 +29,7 @@ pub fn tested_version(version: &str) -> Result<(u64, u64), CanaryRefusal> {
 /// It is of the other kind, or a canary's that was rolled back.
 pub fn check_directory(config: &Config) -> Result<(), CanaryRefusal> {
     let directory = crate::directory::member_dir(config);
-    // An unreadable identity is reported by whoever needs it.
+    // Bootstrap loads the identity again, and reports a read error.
     let stored = crate::load(&directory).ok().flatten();
     let holds_member = || {
         stored.is_some()
