@@ -147,7 +147,7 @@ async fn undo_searches_a_backup_across_its_bases() {
     shop.put_namespace(true).await;
     shop.wait_for_a_base(&directory).await;
     shop.delete_namespace().await;
-    // Somebody creates it again, empty.
+    // The namespace is recreated, empty.
     shop.compact(shop.put_namespace(false).await).await;
     shop.wait_for_a_base(&directory).await;
     shop.cluster.terminate(0).await;
