@@ -132,6 +132,8 @@ pub async fn trace(directory: &Path, seed: u64, entries: u64, format: StorageFor
         installs: 0,
         resumed: 0,
     };
+    // Purges and snapshots need an applied entry.
+    tracer.put().await;
     while tracer.member.next < entries {
         tracer.work().await;
         if tracer.rng.below(entries / 3) == 0 {
@@ -254,8 +256,7 @@ impl Tracer {
 
     async fn purge(&mut self) {
         self.synced().await;
-        // With some seeds nothing was applied before the first purge.
-        let Some(applied) = self.member.opened.state.applied() else { return };
+        let applied = self.member.opened.state.applied().expect("a trace begins with a put");
         let index = applied.index.saturating_sub(10);
         if self.member.opened.engine.log_bounds().0.is_some_and(|(first, _)| first < index) {
             self.member
