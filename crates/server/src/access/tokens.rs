@@ -152,6 +152,8 @@ impl Tokens {
     pub fn apply_change(&self, position: LogPosition, change: TokenChange<'_>) {
         let Self::Simple(simple) = self else { return };
         match change {
+            // A login on a member with JWT. The token would be just the index, which is no secret.
+            TokenChange::Issued { token: "", .. } => {}
             TokenChange::Issued { user, token } => simple.add(user, token, position.index),
             TokenChange::UserRevoked(user) => simple.revoke(Some(user)),
             TokenChange::AllRevoked => simple.revoke(None),
@@ -202,6 +204,8 @@ mod tests {
             (user(&token_of(format!("{}.8", prefixes[0]))), user(&token_of("x".into()))),
             (None, None)
         );
+        tokens.apply_change(at(6), TokenChange::Issued { user: "with JWT", token: "" });
+        assert_eq!(user(&token_of(".6".into())), None);
         tokens.apply_change(at(9), TokenChange::UserRevoked("a"));
         assert_eq!((user(&a), user(&b)), (None, Some("b".into())));
         tokens.apply_change(at(10), TokenChange::AllRevoked);
