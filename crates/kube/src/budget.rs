@@ -25,6 +25,12 @@ impl Budget {
         if depth > MAX_DEPTH || self.nodes > MAX_NODES { Err(Error::TooComplex) } else { Ok(()) }
     }
 
+    /// Counts the comparison of a text, in proportion to its length.
+    pub fn spend_text(&mut self, text: &str) -> Result<(), Error> {
+        self.nodes += text.len() / 256;
+        self.spend(0)
+    }
+
     /// Whether to decode this field of an object at `depth`.
     pub fn wants(&self, depth: usize, name: &str) -> bool {
         match depth {

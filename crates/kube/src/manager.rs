@@ -4,7 +4,7 @@
 
 use crate::budget::Budget;
 use crate::json;
-use serde_json::Value;
+use serde_json::{Map, Value};
 
 /// Bounds the comparisons. The API server keeps ten entries for updates, and one for each applier.
 const MAX_ENTRIES: usize = 64;
@@ -36,7 +36,7 @@ fn owns_change(set: &Value, old: &Value, new: &Value, budget: &mut Budget) -> bo
     let Some(set) = set.as_object().filter(|_| !new.is_null()) else { return false };
     if set.is_empty() {
         // Who created an empty object does not own what others put into it.
-        return !old.is_object() && old != new;
+        return !old.is_object() && is_equal(old, new, budget) == Some(false);
     }
     set.iter().any(|(step, set)| match step.split_once(':') {
         Some(("f", name)) => owns_change(set, &old[name], &new[name], budget),
@@ -51,10 +51,41 @@ fn owns_change(set: &Value, old: &Value, new: &Value, budget: &mut Budget) -> bo
 }
 
 fn item<'a>(list: &'a Value, wanted: &Value, budget: &mut Budget) -> &'a Value {
-    let mut items = list.as_array().into_iter().flatten().take_while(|_| budget.spend(0).is_ok());
-    let found = items.find(|item| match wanted {
-        Value::Object(keys) => keys.iter().all(|(name, value)| item.get(name) == Some(value)),
-        _ => *item == wanted,
-    });
-    found.unwrap_or(&Value::Null)
+    for item in list.as_array().into_iter().flatten() {
+        let is_wanted = match wanted {
+            Value::Object(keys) => has_fields(item, keys, budget),
+            _ => is_equal(item, wanted, budget),
+        };
+        match is_wanted {
+            Some(true) => return item,
+            Some(false) => {}
+            None => break,
+        }
+    }
+    &Value::Null
+}
+
+/// `None` once the budget is spent. Many steps of a set can select the same large value.
+fn is_equal(one: &Value, other: &Value, budget: &mut Budget) -> Option<bool> {
+    budget.spend_text(one.as_str().unwrap_or_default()).ok()?;
+    match (one, other) {
+        (Value::Array(one), Value::Array(other)) if one.len() == other.len() => {
+            all(one.iter().zip(other).map(|(one, other)| is_equal(one, other, budget)))
+        }
+        (Value::Object(own), Value::Object(fields)) if own.len() == fields.len() => {
+            has_fields(one, fields, budget)
+        }
+        _ => Some(one == other),
+    }
+}
+
+fn has_fields(object: &Value, fields: &Map<String, Value>, budget: &mut Budget) -> Option<bool> {
+    all(fields.iter().map(|(name, value)| {
+        budget.spend_text(name).ok()?;
+        object.get(name).map_or(Some(false), |own| is_equal(own, value, budget))
+    }))
+}
+
+fn all(mut results: impl Iterator<Item = Option<bool>>) -> Option<bool> {
+    results.find(|result| *result != Some(true)).unwrap_or(Some(true))
 }

@@ -159,6 +159,18 @@ fn the_manager_is_found_within_one_second() {
     assert_eq!(of("a", 1), None);
 }
 
+/// Each spelling of the empty selector finds the same item. The change is in a later field.
+#[test]
+fn the_search_for_the_manager_is_bounded() {
+    for (spellings, manager) in [(2, Some("helm")), (200, None)] {
+        let step = |count| (format!("k:{{{}}}", " ".repeat(count)), json!({"f:a": {}}));
+        let set = json!({"f:list": Value::from_iter((0..spellings).map(step)), "f:z": {}});
+        let metadata = json!({"managedFields": [{"manager": "helm", "fieldsV1": set}]});
+        let version = |z| json!({"metadata": metadata, "list": [{"a": vec![0; 10_000]}], "z": z});
+        assert_eq!(manager::of_change(&version(1), &version(2)).as_deref(), manager);
+    }
+}
+
 #[test]
 fn keys_are_split_under_any_prefix() {
     for prefix in ["/registry/", "/", "/kubernetes.io/", "/registry/one/", "/a/pods/"] {
