@@ -218,7 +218,13 @@ impl<'a> ObjectHistory<'a> {
     /// Says why no deletion was found in the history from `oldest` on.
     fn explain(&self, oldest: i64) -> String {
         let key = quote(self.key);
-        if self.intact.is_some() {
+        if self.intact.is_some() && !self.encrypted_updates.is_empty() {
+            format!(
+                "{key} exists, but is encrypted, so an update may have marked it for deletion. The \
+                 states before its last updates are: {}",
+                as_flags(&self.encrypted_updates)
+            )
+        } else if self.intact.is_some() {
             format!("{key} exists, and no deletion of it began after revision {oldest}")
         } else if self.is_known {
             format!("the deletion of {key} had already begun at revision {oldest}")

@@ -332,6 +332,65 @@ async fn possible_owners_of_an_encrypted_secret_keep_their_uids() {
     assert_eq!(store.get(DEPLOYMENT).await, deployment);
     assert!(store.written_at(WIDGET).await < store.written_at(SECRET).await);
     store.assert_owned().await;
+    store.put(SECRET, format!("{ENCRYPTED}, updated")).await;
+    assert_says(&store.undo(&["--dry-run"]), 0, &["it was only updated since"]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_key_is_retired_by_a_finished_rotation_and_by_decryption() {
+    let store = Store::start().await;
+    let rotated = ENCRYPTED.replace("one", "two");
+    store.put(SECRET, ENCRYPTED).await;
+    store.put("secrets/shop/rotated", &rotated).await;
+    store.delete_shop().await;
+    for current in [&rotated, "plaintext"] {
+        store.put("secrets/bank/other", current).await;
+        assert_says(&store.undo(&["--dry-run"]), 0, &["aescbc:v1:one, which is no longer in use"]);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn encrypted_objects_lose_their_marks() {
+    let store = Store::start().await;
+    for value in [ENCRYPTED, &format!("{ENCRYPTED}, marked")] {
+        store.put(SHOP, value).await;
+        store.put(CLAIM, value).await;
+    }
+    let revision = format!("--to-revision={}", store.revision().await - 2);
+    assert_says(&store.undo(&["--yes"]), 1, &["may have marked it", &revision]);
+    assert_says(&store.undo(&["--yes", &revision]), 1, &["may be deleting"]);
+    let ended = store.undo(&["--yes", &revision, "--controllers-stopped"]);
+    assert_says(&ended, 0, &["replaces any later change", "2 objects restored and verified"]);
+    assert_eq!([store.get(SHOP).await, store.get(CLAIM).await], [ENCRYPTED; 2]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_cluster_scoped_object_accounts_for_all_its_dependents() {
+    let store = Store::start().await;
+    let owned = "namespaces/owned";
+    store.create(owned, "Namespace", Some(DEFINITION), json!({})).await;
+    let revision = format!("--to-revision={}", store.revision().await);
+    let widget = store.get(WIDGET).await;
+    store.mark(DEFINITION).await;
+    store.mark(WIDGET).await;
+    store.delete(&[owned]).await;
+    let undo = |flag| {
+        let args = ["undo", flag, &revision, "--yes", "--controllers-stopped"];
+        run(command(&store.cluster, &args), TEST_TIMEOUT)
+    };
+    let next = format!("--namespace=owned {revision}");
+    assert_says(&undo("--object=crd/widgets.example.com"), 0, &["2 objects restored", &next]);
+    assert_eq!(store.get(WIDGET).await, widget);
+    assert_says(&undo("--namespace=owned"), 0, &["1 object restored and verified"]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn manifests_include_what_a_terminating_namespace_still_has() {
+    let store = Store::start().await;
+    store.mark(SHOP).await;
+    store.delete(&[SERVICE]).await;
+    let output = format!("--output={}", store.cluster.root().join("shop.yaml").display());
+    assert_says(&store.undo(&[&output]), 0, &["Apply it once it is gone", "Wrote 6 objects"]);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -374,7 +433,10 @@ async fn manifests_refer_to_no_old_uid_and_no_taken_address() {
     assert_eq!((kinds[0], &kinds[4..]), ("Namespace", &["Deployment", "Widget"][..]));
     assert!(["uid", "10.0.0.7", "30080"].iter().all(|part| !text.contains(part)), "{text}");
     assert_eq!(file.metadata().expect("it exists").permissions().mode() & 0o777, 0o600);
+    assert_says(&store.undo(&[&output]), 1, &["it exists"]);
+    assert_eq!(std::fs::read_to_string(&file).expect("manifests"), text);
 
+    std::fs::remove_file(&file).expect("it exists");
     let mut offline = Command::new(rusd());
     offline.args(["undo", "--namespace=shop", &output, "--snapshot"]).arg(snapshot);
     assert_says(&run(offline, TEST_TIMEOUT), 0, &["Wrote 6 objects"]);

@@ -189,7 +189,7 @@ fn encryption_key(value: &[u8]) -> Option<String> {
     Some(parts.take(3).map(text).collect::<Vec<_>>().join(":"))
 }
 
-/// The keys that no object of the same kind uses now, while another key has been used since.
+/// The keys that no object of the same kind uses now, although some were written since.
 async fn retired_keys(
     cluster: Option<&Cluster>,
     graph: &Graph,
@@ -202,12 +202,11 @@ async fn retired_keys(
         }
     }
     let mut retired = HashSet::new();
-    for (directory, used_then) in by_directory {
-        let mut unused = used_then.clone();
+    for (directory, mut unused) in by_directory {
         let mut is_rotated = false;
         live::scan(cluster, &format!("{prefix}{directory}/"), |kv| {
+            is_rotated |= kv.mod_revision > graph.revision;
             if let Some(name) = encryption_key(&kv.value) {
-                is_rotated |= kv.mod_revision > graph.revision && !used_then.contains(&name);
                 unused.remove(&name);
             }
             !unused.is_empty()

@@ -1,11 +1,11 @@
 //! The objects as they were before the deletion, what each depends on, and which are selected.
 
+use super::live;
 use super::object::{Object, OwnerReference, plural};
 use super::request::Request;
 use crate::exit::{FAILED, Outcome, fail};
 use crate::native::USAGE_ERROR;
-use crate::undo::cli::KeyRange;
-use crate::undo::cluster::{Cluster, Pages};
+use crate::undo::cluster::Cluster;
 use crate::undo::past::Past;
 use rusd_kube::Key;
 use std::collections::{HashMap, HashSet};
@@ -28,6 +28,8 @@ pub struct Graph {
     pub root: usize,
     /// The root, its contents and their dependents, each after what it depends on.
     pub selected: Vec<usize>,
+    /// Dependents that need a command of their own.
+    pub excluded: Vec<usize>,
 }
 
 impl Graph {
@@ -60,15 +62,10 @@ impl Graph {
         let prefix = &request.prefix;
         let namespace = request.namespace.as_deref();
         // A cluster-scoped object can have dependents anywhere. Read only those that were deleted.
-        let mut survivors = HashSet::new();
-        if let (None, Some(cluster)) = (namespace, cluster) {
-            let keys = KeyRange::prefixed(prefix.as_bytes());
-            let mut pages = Pages::new(cluster, &keys, 0);
-            while pages.peek().await?.is_some() {
-                let old = pages.take().filter(|kv| kv.create_revision <= past.revision);
-                survivors.extend(old.map(|kv| kv.key));
-            }
-        }
+        let survivors = match (namespace, cluster) {
+            (None, Some(cluster)) => live::survivors(cluster, prefix, past.revision).await?,
+            _ => HashSet::new(),
+        };
         let wanted = |bytes: &[u8]| match Key::parse(prefix, bytes) {
             Some(key) if key.is_transient() => false,
             Some(Key { namespace: None, .. }) => true,
@@ -138,7 +135,7 @@ impl Graph {
             };
             parent.push(found.copied());
         }
-        Self { revision, objects, owners, parent, root, selected: Vec::new() }
+        Self { revision, objects, owners, parent, root, selected: Vec::new(), excluded: Vec::new() }
     }
 
     /// An object's owners and its parent.
@@ -166,7 +163,9 @@ impl Graph {
                 index != self.root && self.objects[index].is(&["namespaces", "persistentvolumes"]);
             if is_finished {
                 self.selected.push(index);
-            } else if !is_excluded && seen.insert(index) {
+            } else if is_excluded {
+                self.excluded.push(index);
+            } else if seen.insert(index) {
                 stack.push((index, true));
                 stack.extend(dependents[index].iter().map(|dependent| (*dependent, false)));
             }

@@ -4,9 +4,10 @@ use super::object::Object;
 use crate::exit::Outcome;
 use crate::pb::{KeyValue, RangeRequest};
 use crate::undo::cli::KeyRange;
-use crate::undo::cluster::{Cluster, DEFAULT_MAX_TXN_OPS};
+use crate::undo::cluster::{Cluster, DEFAULT_MAX_TXN_OPS, Pages};
+use crate::undo::deletion::is_marked;
 use crate::undo::write::read_current;
-use std::collections::{BTreeSet, HashMap};
+use std::collections::{BTreeSet, HashMap, HashSet};
 
 /// Values per page of a scan. Each may have more than 1 MiB.
 const PAGE_VALUES: i64 = 200;
@@ -29,6 +30,30 @@ pub async fn read(
         }
     }
     Ok(found)
+}
+
+/// The keys of the objects that have existed since `revision`, and were not marked after it.
+pub async fn survivors(
+    cluster: &Cluster,
+    prefix: &str,
+    revision: i64,
+) -> Outcome<HashSet<Vec<u8>>> {
+    let keys = KeyRange::prefixed(prefix.as_bytes());
+    let mut pages = Pages::new(cluster, &keys, 0);
+    let mut survivors = HashSet::new();
+    let mut changed = Vec::new();
+    while pages.peek().await?.is_some() {
+        match pages.take().filter(|kv| kv.create_revision <= revision) {
+            Some(kv) if kv.mod_revision > revision => changed.push(kv.key),
+            unchanged => survivors.extend(unchanged.map(|kv| kv.key)),
+        }
+    }
+    for batch in changed.chunks(DEFAULT_MAX_TXN_OPS) {
+        let batch: Vec<&[u8]> = batch.iter().map(Vec::as_slice).collect();
+        let found = read_current(cluster, &batch).await?.into_iter().flatten();
+        survivors.extend(found.filter(|kv| !is_marked(&kv.value)).map(|kv| kv.key));
+    }
+    Ok(survivors)
 }
 
 /// Passes the keys with a prefix to `visit`, until it returns false.

@@ -62,12 +62,16 @@ pub fn render(plan: &mut Plan<'_>) -> (String, usize) {
     (documents.join("---\n"), documents.len())
 }
 
-/// Writes a file that only its owner can read, because it holds Secrets.
+/// Writes a file that only its owner can read, because it holds Secrets. It overwrites nothing:
+/// earlier manifests, or the snapshot, may be the last copy of an object.
 pub fn save(path: &Path, text: &str) -> Outcome {
     let write = || -> io::Result<()> {
-        let mut file =
-            OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(path)?;
-        if file.metadata()?.is_file() {
+        let mut file = OpenOptions::new().append(true).create(true).mode(0o600).open(path)?;
+        let metadata = file.metadata()?;
+        if metadata.is_file() {
+            if metadata.len() > 0 {
+                return Err(io::Error::other("it exists; choose another name"));
+            }
             file.set_permissions(Permissions::from_mode(0o600))?;
         }
         file.write_all(text.as_bytes())

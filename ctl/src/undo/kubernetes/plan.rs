@@ -61,7 +61,8 @@ impl<'a> Plan<'a> {
         let encrypted = (0..objects.len()).filter(|index| objects[*index].is_encrypted());
         let related =
             graph.selected.iter().flat_map(|index| graph.dependencies(*index).chain([*index]));
-        let keys = related.chain(encrypted.clone()).map(|index| objects[index].kv.key.clone());
+        let related = related.chain(encrypted.clone()).chain(graph.excluded.iter().copied());
+        let keys = related.map(|index| objects[index].kv.key.clone());
         let mut plan = Self {
             graph,
             request,
@@ -72,6 +73,7 @@ impl<'a> Plan<'a> {
             surroundings: Surroundings::read(cluster, graph, request).await?,
             current: live::read(cluster, &request.prefix, &keys.collect()).await?,
         };
+        plan.assume_hidden_marks();
         // In a cycle of owners, one is decided before its owner.
         for &index in &graph.selected {
             plan.actions[index] = Some(Action::Restore);
@@ -99,6 +101,9 @@ impl<'a> Plan<'a> {
             if cluster.is_some() && plan.current(index).is_none() {
                 plan.note_encrypted(index);
             }
+        }
+        for &index in &graph.excluded {
+            plan.note_excluded(index);
         }
         Ok(plan)
     }
@@ -137,26 +142,66 @@ impl<'a> Plan<'a> {
         self.conflicts.insert(Conflict { action, object, reason: reason.into() });
     }
 
+    fn is_root_terminating(&self) -> bool {
+        self.same(self.graph.root).is_some_and(|root| root.is_terminating)
+    }
+
+    /// Any update of an encrypted object may have marked it. That is assumed of the root, unless
+    /// its kind is usually deleted at once, and of all that a terminating root takes with it.
+    fn assume_hidden_marks(&mut self) {
+        let Graph { objects, root, selected, .. } = self.graph;
+        let first = (!objects[*root].is(&["secrets", "configmaps"])).then_some(root);
+        for index in first.into_iter().chain(selected) {
+            let old = &objects[*index].kv;
+            if (Some(index) == first || self.is_root_terminating())
+                && let Some(now) = self.current.get_mut(&old.key)
+            {
+                now.is_terminating |= now.is_encrypted()
+                    && now.kv.create_revision == old.create_revision
+                    && now.kv.value != old.value;
+            }
+        }
+    }
+
     fn compare(&mut self, index: usize) {
         let object = &self.graph.objects[index];
         let is_minor = object.is_automatic() && index != self.graph.root;
         let refusal = if is_minor { Action::Skip } else { Action::Blocked };
         let is_same = self.same(index).is_some();
+        let is_hidden =
+            self.current(index).is_some_and(|now| now.is_encrypted() && now.kv.version > 1);
+        let terminating = if is_hidden {
+            "it is encrypted and was updated, so it may be Terminating"
+        } else {
+            "it is still Terminating"
+        };
         match self.current(index).map(|now| now.is_terminating) {
             _ if object.is_terminating && is_minor => self.actions[index] = Some(Action::Skip),
             _ if object.is_terminating => {
                 self.decide(index, Action::Skip, "it was already being deleted at that revision");
             }
             None => {}
-            Some(true) if is_same && self.request.controllers_stopped => {}
-            Some(true) if self.request.output.is_some() => {
-                self.decide(index, Action::Restore, "it is Terminating. Apply it once it is gone");
+            Some(true) if is_same && self.request.controllers_stopped && is_minor => {}
+            Some(true) if is_same && self.request.controllers_stopped => {
+                let reason = format!("{terminating}. Its old state replaces any later change");
+                self.decide(index, Action::Restore, reason);
             }
-            Some(true) => self.decide(index, refusal, "it is still Terminating"),
+            Some(true) if self.request.output.is_some() => {
+                let reason = format!("{terminating}. Apply it once it is gone");
+                self.decide(index, Action::Restore, reason);
+            }
+            Some(true) => self.decide(index, refusal, terminating),
+            // It will be deleted before the manifests can be applied.
+            Some(false) if self.request.output.is_some() && self.is_root_terminating() => {}
             Some(false) if is_same => self.actions[index] = Some(Action::Exists),
             Some(false) if object.is(&["namespaces"]) => {
                 let reason = "its name is taken by a new namespace, which receives the objects";
                 self.decide(index, Action::Skip, reason);
+            }
+            Some(false) if is_hidden => {
+                let reason = "its name is taken by an encrypted object, which is kept. If an earlier \
+                              run has restored it, it was only updated since";
+                self.decide(index, refusal, reason);
             }
             Some(false) => {
                 self.decide(index, refusal, "its name is taken by another object, which is kept");
@@ -196,8 +241,8 @@ impl<'a> Plan<'a> {
             None => {
                 if let (Some(owner), []) = (object.references.first(), &owners[..]) {
                     let reason = format!(
-                        "its owner, {} {}, was not found. Without it, the garbage collector deletes \
-                         the object again",
+                        "its owner, {} {}, was not found at that revision. Without it, the garbage \
+                         collector deletes the object again. Undo the owner's deletion instead",
                         owner.kind, owner.name
                     );
                     self.doomed.insert(index);
@@ -227,6 +272,20 @@ impl<'a> Plan<'a> {
             self.doomed.insert(index);
             self.decide(index, Action::Restore, reason);
         }
+    }
+
+    fn note_excluded(&mut self, index: usize) {
+        if self.current(index).is_some_and(|now| !now.is_terminating) {
+            return;
+        }
+        let object = &self.graph.objects[index];
+        let flag =
+            if object.is(&["namespaces"]) { "namespace=" } else { "object=persistentvolumes/" };
+        let reason = format!(
+            "it was deleted with its owner. Restore it afterwards with --{flag}{} --to-revision={}",
+            object.name, self.graph.revision
+        );
+        self.decide(index, Action::Skip, reason);
     }
 
     fn note_encrypted(&mut self, index: usize) {

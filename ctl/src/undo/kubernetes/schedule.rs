@@ -126,7 +126,8 @@ impl<'a> Schedule<'a> {
         let root = plan.current(plan.graph.root).filter(|root| root.is_terminating);
         let doomed = plan.with(Action::Exists).find(awaits_collection).map(|index| &objects[index]);
         let fault = if let Some(object) = root.or(doomed) {
-            format!("Kubernetes is still deleting {object}. Wait until it is gone, or")
+            let is = if object.is_encrypted() { "may be" } else { "is still" };
+            format!("Kubernetes {is} deleting {object}. Wait until it is gone, or")
         } else if let Some(index) = plan.with(Action::Restore).find(is_opaque) {
             let resource = &objects[index].resource;
             format!("{resource} are encrypted, so their owners and conflicts are unknown. First")
