@@ -8,6 +8,7 @@ use crate::pb::KeyValue;
 use rusd_gocompat::escape_unprintable;
 use rusd_kube::View;
 use std::fmt::Write as _;
+use std::io::IsTerminal;
 
 /// Bytes per line of a hex dump.
 pub const HEX_ROW_BYTES: usize = 16;
@@ -51,7 +52,11 @@ impl ObjectPrinter {
             text.line(format!("# {}", escape_unprintable(&String::from_utf8_lossy(&kv.key))));
         }
         if let Some(yaml) = self.view.show(&kv.key, &kv.value, kv.mod_revision) {
-            text.add(yaml);
+            // Like kubectl's, the YAML may have characters that change the direction of text.
+            let is_terminal = std::io::stdout().is_terminal();
+            for line in yaml.split_terminator('\n') {
+                text.line(if is_terminal { escape_unprintable(line) } else { line.into() });
+            }
         } else if is_text(&kv.value) {
             for line in String::from_utf8_lossy(&kv.value).split_terminator('\n') {
                 text.line(escape_unprintable(line));
