@@ -79,6 +79,11 @@ impl CheckContext<'_> {
             let next = of.iter().map(|member| self.log_of(member)).collect();
             vec![Finding { name, members: names(of), text, next }]
         };
+        if !self.cluster.is_listed && up == 0 && lost.is_empty() {
+            let text =
+                "Only learners responded, without a member list. Add a voter to --endpoints.";
+            return finding("no_answer", text.into(), &[]);
+        }
         if !self.cluster.is_listed && up == 0 {
             return vec![self.all_unreachable(&lost)];
         }
@@ -106,10 +111,9 @@ impl CheckContext<'_> {
                 vec![Finding { name: "no_majority", members: names(&lost), text, next: Vec::new() }]
             }
             () if self.reachable().any(|member| member.has_leader) => {
-                let text =
-                    "Linearizable read timed out after 2 s, although there is a leader. Check \
+                let text = "Linearizable read timed out, although there is a leader. Check \
                      for slow disks or a slow peer network."
-                        .into();
+                    .into();
                 finding("no_agreement", text, &self.reachable().collect::<Vec<_>>())
             }
             () => {

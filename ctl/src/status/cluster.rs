@@ -10,9 +10,9 @@ use crate::pb::inspect::{ClientsRequest, ClientsResponse};
 use crate::pb::{self, HashKvRequest, HashKvResponse, StatusResponse};
 use futures::future::{self, join_all};
 use futures::stream::{FuturesUnordered, StreamExt};
-use rusd_health::{CERTIFICATE_WARN_SECS, Cluster, REQUEST_TIMEOUT, Role};
+use rusd_health::{CERTIFICATE_WARN_SECS, Cluster, Role};
 use std::time::Duration;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 /// A healthy member applies committed entries within this time, even under load.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(1);
@@ -85,10 +85,11 @@ async fn probe(
             (_, result) => result,
         });
     }
+    let until = Instant::now() + inspector.request_timeout();
     let (rechecks, agreed, clients) = futures::join!(
-        compare(&seen, &mut cluster.notes),
-        linearizable_members(&seen, cluster_id),
-        join_all(seen.iter().map(|seen| expiring_clients(seen.as_ref().ok())))
+        compare(&seen, until, &mut cluster.notes),
+        linearizable_members(&seen, cluster_id, until),
+        join_all(seen.iter().map(|seen| expiring_clients(seen.as_ref().ok(), until)))
     );
     cluster.has_quorum = agreed.is_some();
     let probes: Vec<&ProbeResult> = seen.iter().flatten().chain(&others).collect();
@@ -135,7 +136,7 @@ fn recognize_canaries(cluster: &mut Cluster) {
 
 /// Requests the (serializable) member list from all endpoints. The first response wins.
 async fn list(inspector: &Inspector) -> Outcome<Option<pb::MemberListResponse>> {
-    let limit = inspector.timeout_per_member.max(REQUEST_TIMEOUT);
+    let limit = inspector.request_timeout();
     let requests = inspector.endpoints().iter().map(|endpoint| async move {
         let request = async {
             let client = inspector.client(endpoint).await?;
@@ -168,6 +169,7 @@ async fn list(inspector: &Inspector) -> Outcome<Option<pb::MemberListResponse>> 
 async fn linearizable_members(
     seen: &[Result<ProbeResult, Unreachable>],
     cluster_id: Option<u64>,
+    until: Instant,
 ) -> Option<Vec<pb::Member>> {
     let with_leader = seen
         .iter()
@@ -175,10 +177,7 @@ async fn linearizable_members(
         .filter(|seen| cluster_id.is_none() || seen.cluster_id() == cluster_id)
         .filter(|seen| seen.status.as_ref().is_ok_and(|status| status.leader != 0));
     let requests = with_leader.filter_map(|seen| seen.client.as_ref()).map(|client| async move {
-        let response =
-            timeout(REQUEST_TIMEOUT, client.members(true, Some(Instant::now() + REQUEST_TIMEOUT)))
-                .await;
-        Some(response.ok()?.ok()?.members)
+        Some(timeout_at(until, client.members(true, Some(until))).await.ok()?.ok()?.members)
     });
     let responses: FuturesUnordered<_> = requests.collect();
     Box::pin(responses.filter_map(future::ready)).next().await
@@ -188,6 +187,7 @@ async fn linearizable_members(
 /// probe, and fetches its KV hash.
 async fn compare(
     seen: &[Result<ProbeResult, Unreachable>],
+    until: Instant,
     notes: &mut Vec<String>,
 ) -> Vec<Recheck> {
     let reachable = |seen: &Result<ProbeResult, Unreachable>| {
@@ -213,7 +213,8 @@ async fn compare(
     }
     let requests = members.iter().map(|member| async move {
         let Some((client, _)) = member else { return (Recheck::default(), None) };
-        let hashing = async { if is_hashed { Some(hash(client, revision).await) } else { None } };
+        let hashing =
+            async { if is_hashed { Some(hash(client, revision, until).await) } else { None } };
         let (status, hash) = futures::join!(caught_up(client, committed), hashing);
         let (hash, error) = match hash {
             Some(Ok(hash)) => (Some(hash), None),
@@ -232,20 +233,18 @@ async fn compare(
 }
 
 /// Names a member's clients whose certificates are due for renewal. Only root may know them.
-async fn expiring_clients(seen: Option<&ProbeResult>) -> Option<Vec<String>> {
+async fn expiring_clients(seen: Option<&ProbeResult>, until: Instant) -> Option<Vec<String>> {
     let left = seen?.page.metric("rusd_client_certificate_expiry_seconds")?;
     let client = seen?.client.as_ref().filter(|_| left < CERTIFICATE_WARN_SECS as f64)?;
-    let until = Some(Instant::now() + REQUEST_TIMEOUT);
     let response: ClientsResponse =
-        client.call(method::CLIENTS, ClientsRequest::default(), until).await.ok()?;
+        client.call(method::CLIENTS, ClientsRequest::default(), Some(until)).await.ok()?;
     let certificates = response.expiring_certificates.iter();
     Some(certificates.map(|one| format!("{} at {}", one.subject, one.host)).collect())
 }
 
-async fn hash(client: &Client, revision: i64) -> Result<HashKvResponse, String> {
-    let until = Some(Instant::now() + REQUEST_TIMEOUT);
+async fn hash(client: &Client, revision: i64, until: Instant) -> Result<HashKvResponse, String> {
     client
-        .call(method::HASH_KV, HashKvRequest { revision }, until)
+        .call(method::HASH_KV, HashKvRequest { revision }, Some(until))
         .await
         .map_err(|failure| failure.reason())
 }

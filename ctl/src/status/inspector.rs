@@ -28,7 +28,7 @@ pub struct Inspector {
     insecure: EndpointConnector,
     settings: Settings,
     /// How long a member may take to respond.
-    pub timeout_per_member: Duration,
+    timeout_per_member: Duration,
 }
 
 /// What a reachable member reported.
@@ -60,6 +60,11 @@ impl Inspector {
         let secure = TlsSettings { skips_verification: true, ..settings.secure.clone() };
         let insecure = connector(&Settings { secure, ..settings.clone() })?;
         Ok(Self { connector: connector(&settings)?, insecure, settings, timeout_per_member })
+    }
+
+    /// The timeout for member lists and hashes.
+    pub fn request_timeout(&self) -> Duration {
+        self.timeout_per_member.max(rusd_health::REQUEST_TIMEOUT)
     }
 
     /// Normalizes an endpoint to a URL, for comparison.
