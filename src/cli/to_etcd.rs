@@ -84,6 +84,8 @@ fn act(conversion: &ToEtcd<'_>, action: Action) -> Result<Report, ToEtcdError> {
         return Ok(report);
     };
     report.lines.extend(obstacles.iter().map(|obstacle| format!("Forced: {obstacle}")));
+    let wal_dir = conversion.wal_dir.map(|path| format!(" with --wal-dir={}", path.display()));
+    let wal_dir = wal_dir.unwrap_or_default();
     report.lines.extend([
         format!(
             "Converted member {:x} of cluster {:x} at revision {revision}; log entries after it: \
@@ -92,8 +94,8 @@ fn act(conversion: &ToEtcd<'_>, action: Action) -> Result<Report, ToEtcdError> {
         ),
         format!("rusd's files are kept in {}", kept.display()),
         format!(
-            "Start etcd {version} on {directory}, without --rusd-* flags. It serves once a quorum \
-             runs etcd"
+            "Start etcd {version} on {directory}{wal_dir}, without --rusd-* flags. It serves once \
+             a quorum runs etcd"
         ),
     ]);
     Ok(report)
@@ -118,6 +120,12 @@ fn find_member(request: &Request, report: &mut Report) -> Option<LocalConnection
             report.flags.push(format!("etcd {version} rejects --{name} of {member}: {advice}"));
         }
     }
+    // It is no surprise that etcd ignores rusd's own settings.
+    for (name, shown) in other_settings(&member).iter().filter(|it| !it.0.starts_with("rusd-")) {
+        if let Some(advice) = flag_advice(name, version) {
+            report.lines.push(format!("etcd {version} ignores {shown} of {member}: {advice}"));
+        }
+    }
     if member.flags.boolean("force-new-cluster") {
         report.obstacles.push(format!(
             "{member} has --force-new-cluster, with which etcd removes all other members at each \
@@ -129,6 +137,18 @@ fn find_member(request: &Request, report: &mut Report) -> Option<LocalConnection
         report.lines.push(format!("Convert {member} with --wal-dir={wal_dir}"));
     }
     member.own_connection()
+}
+
+/// The keys of a member's configuration file, or else its variables: as a flag, and as written.
+fn other_settings(member: &RunningMember) -> Vec<(String, String)> {
+    if member.flags.from_file {
+        let keys = flags::all().map(|flag| flag.name).filter(|name| member.flags.is_set(name));
+        return keys.map(|key| (key.into(), format!("{key} in the configuration file"))).collect();
+    }
+    let named = |variable: String| {
+        Some((variable.strip_prefix("ETCD_")?.to_lowercase().replace('_', "-"), variable))
+    };
+    member.variables().into_iter().filter_map(named).collect()
 }
 
 /// What to do with a flag that rusd accepts and this etcd does not.

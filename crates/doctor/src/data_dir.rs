@@ -3,6 +3,7 @@
 
 use super::target::{Target, check_markers};
 use super::{Finding, mounts, shell_quote};
+use rusd_backup::to_etcd;
 use rusd_identity::IdentityError;
 use rusd_sys::{Mount, effective_user, processes, system};
 use std::fs;
@@ -193,6 +194,9 @@ fn check_file_system(flag: &str, directory: &Path, mount: &Mount) -> Option<Find
 fn check_content(target: &Target) -> Option<Finding> {
     let (data_dir, member) = (&target.config.data_dir, &target.member_dir);
     let shown = shell_quote(data_dir.display());
+    if let Err(refusal) = to_etcd::check_start(data_dir, target.config.wal_dir.as_deref()) {
+        return Some(Finding::error(refusal.to_string(), "see docs/migration.md#back-to-etcd"));
+    }
     match &target.identity {
         Err(error @ IdentityError::UnknownFormat { .. }) => {
             return Some(Finding::error(

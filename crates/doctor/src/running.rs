@@ -112,6 +112,12 @@ impl RunningMember {
         self.process.arguments().unwrap_or_default()
     }
 
+    /// Returns the names of its environment variables that have a value.
+    pub fn variables(&self) -> Vec<String> {
+        let all = self.process.environment().into_iter();
+        all.filter(|(_, value)| !value.is_empty()).map(|(name, _)| name).collect()
+    }
+
     fn all() -> Result<Vec<Self>, DiscoveryError> {
         let mut members = Vec::new();
         let mut foreign = None;

@@ -78,6 +78,7 @@ pub(super) fn clear_forced(member_dir: &Path) {
 /// Records `--wal-dir` for `rusd to-etcd`: etcd would take a member without a WAL for a new one.
 pub fn record_wal_dir(member_dir: &Path, wal_dir: Option<&Path>) {
     let path = member_dir.join(WAL_DIR);
+    let wal_dir = wal_dir.map(|given| std::path::absolute(given).unwrap_or_else(|_| given.into()));
     let wal_dir = wal_dir.map(|directory| directory.display().to_string());
     if recorded_wal_dir(member_dir) == wal_dir {
         return;

@@ -98,6 +98,7 @@ pub struct Log {
     segments: Segments,
     owner: Owner,
     state: HardState,
+    last_vote: Option<(u64, u64)>,
     snapshot: Snapshot,
     /// The index of the first entry.
     first: u64,
@@ -117,13 +118,14 @@ impl Log {
                 break;
             }
         }
-        let Scan { owner, state, mut snapshots, first, entries, .. } = scan;
+        let Scan { owner, state, last_vote, mut snapshots, first, entries, .. } = scan;
         // A snapshot beyond the commit index was never applied.
         snapshots.retain(|(_, snapshot)| snapshot.index <= state.commit);
         let mut log = Self {
             segments,
             owner: owner.ok_or(WalError::NoOwner)?,
             state,
+            last_vote,
             snapshot: Snapshot::default(),
             first: first.max(1),
             entries,
@@ -143,6 +145,11 @@ impl Log {
     /// Returns the latest hard state.
     pub fn state(&self) -> HardState {
         self.state
+    }
+
+    /// Returns the term and the candidate of the latest vote, which a later term does not reset.
+    pub fn last_vote(&self) -> Option<(u64, u64)> {
+        self.last_vote
     }
 
     /// Returns the newest valid snapshot. A database older than it was about to be replaced by
@@ -224,6 +231,7 @@ struct Scan {
     crc: u32,
     owner: Option<Owner>,
     state: HardState,
+    last_vote: Option<(u64, u64)>,
     /// The snapshots, each with the position of its record.
     snapshots: Vec<(u64, Snapshot)>,
     first: u64,
@@ -260,7 +268,12 @@ impl Scan {
                 }
             }
             messages::ENTRY => self.index_entry(at, entry(frames, &frame)?.index)?,
-            messages::STATE => self.state = message(frames, &frame)?,
+            messages::STATE => {
+                self.state = message(frames, &frame)?;
+                if self.state.vote != 0 {
+                    self.last_vote = Some((self.state.term, self.state.vote));
+                }
+            }
             messages::SNAPSHOT => {
                 let snapshot: Snapshot = message(frames, &frame)?;
                 if snapshot.index > INDEX_MAX {

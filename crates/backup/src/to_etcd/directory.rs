@@ -10,9 +10,11 @@
 //! Undoing goes the other way. After an interruption, settling reaches one of the two ends.
 
 use super::error::{StartRefusal, ToEtcdError, failed};
+use crate::contents;
 use rusd_etcdfiles::bolt::read::{Database, Lock, ReadError};
 use rusd_etcdfiles::wal::write::{FIRST_SEGMENT, SEGMENT_BYTES};
 use rusd_etcdfiles::wal::{self, Log, WalError};
+use rusd_gocompat::shell_quote;
 use rusd_identity as identity;
 use rusd_storage::engine::{free_bytes, sync_directory};
 use serde::{Deserialize, Serialize};
@@ -36,6 +38,8 @@ const MARKER: &str = "CONVERTED";
 #[derive(Debug, Deserialize, Serialize)]
 pub struct Receipt {
     pub version: String,
+    /// The result of [`DataDir::wal_dir`].
+    pub wal_dir: Option<String>,
     /// The name of the directory with rusd's files.
     pub kept: String,
     pub term: u64,
@@ -57,6 +61,9 @@ pub struct DataDir {
 
 /// Keeps rusd from starting on stale files. It must not migrate a converted member back either,
 /// before etcd has had a leader: its peers would still be those of rusd, and reject it.
+///
+/// # Errors
+/// rusd must not start.
 pub fn check_start(data_dir: &Path, wal_dir: Option<&Path>) -> Result<(), StartRefusal> {
     let directory = DataDir::new(data_dir, wal_dir);
     if data_dir.join(SWAP).exists() {
@@ -88,6 +95,29 @@ impl DataDir {
         self.member.join("snap/db").exists()
     }
 
+    /// The resolved `--wal-dir`, unless it is etcd's default.
+    pub fn wal_dir(&self) -> Option<String> {
+        (self.wal != self.member.join("wal")).then(|| self.wal.display().to_string())
+    }
+
+    /// The same data dir with another `--wal-dir`.
+    pub fn with_wal_dir(&self, wal_dir: Option<&str>) -> Self {
+        Self::new(&self.root, wal_dir.map(Path::new))
+    }
+
+    /// Fails if a conversion that etcd has not used yet had other flags.
+    pub fn reject_other_flags(&self, version: &str) -> Result<(), ToEtcdError> {
+        let unused = |it: Receipt| self.with_wal_dir(it.wal_dir.as_deref()).unused_receipt();
+        match self.receipt().and_then(unused) {
+            Some(it) if it.version != version || it.wal_dir != self.wal_dir() => {
+                let wal_dir = it.wal_dir.map(|path| format!(" --wal-dir={}", shell_quote(path)));
+                let flags = format!("--version={}{}", it.version, wal_dir.unwrap_or_default());
+                Err(ToEtcdError::OtherFlags(flags))
+            }
+            _ => Ok(()),
+        }
+    }
+
     fn has_own_wal_dir(&self) -> bool {
         !self.wal.starts_with(&self.member)
     }
@@ -108,7 +138,7 @@ impl DataDir {
     }
 
     /// Returns the receipt, unless a leader of etcd has reached this member.
-    pub fn unused_receipt(&self) -> Option<Receipt> {
+    fn unused_receipt(&self) -> Option<Receipt> {
         let receipt = self.receipt().filter(|_| self.wal.join(FIRST_SEGMENT).exists())?;
         let last = Log::open(&self.wal).and_then(|log| last_entry(&log)).ok()?;
         (last == receipt.last).then_some(receipt)
@@ -217,8 +247,11 @@ impl DataDir {
         rename(&self.staging, &self.root.join(named.unwrap_or_else(|| self.free_name())))
     }
 
-    /// See [`super::ToEtcd::undo`].
-    pub fn undo(&self) -> Result<bool, ToEtcdError> {
+    /// See [`super::ToEtcd::undo`]. `verify` opens the kept files, before etcd's are deleted.
+    pub fn undo(
+        &self,
+        verify: impl FnOnce(&Path) -> Result<(), ToEtcdError>,
+    ) -> Result<bool, ToEtcdError> {
         let _lock = self.lock()?;
         self.settle()?;
         if identity::exists(&self.member) {
@@ -234,11 +267,17 @@ impl DataDir {
         }
         self.reject_running_etcd()?;
         let log = Log::open(&self.wal)?;
-        let found = (log.state().term, log.state().vote, last_entry(&log)?);
-        if found != (receipt.term, receipt.vote, receipt.last) {
+        // A higher term alone is no promise: another converted member may have brought it.
+        let has_voted = log.last_vote().is_some_and(|vote| vote != (receipt.term, receipt.vote));
+        // With another --wal-dir, etcd changes only the database.
+        let contents = database.as_ref().ok().and_then(|database| contents::read(database).ok());
+        let has_applied = contents.is_some_and(|it| it.consistent_index > log.snapshot().index);
+        if has_voted || has_applied || last_entry(&log)? != receipt.last {
             return Err(ToEtcdError::Stale);
         }
-        rename(&self.root.join(receipt.kept), &self.staging)?;
+        let kept = self.root.join(receipt.kept);
+        verify(&kept)?;
+        rename(&kept, &self.staging)?;
         remove(&self.staging.join(MARKER))?;
         sync(&self.staging)?;
         self.exchange()?;

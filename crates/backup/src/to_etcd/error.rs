@@ -32,8 +32,8 @@ pub enum Obstacle {
     )]
     Corrupt,
     #[error(
-        "this member ran with --wal-dir={0}, and etcd must find its WAL there. Pass that flag; \
-         --force converts for an etcd without it"
+        "this member ran with --wal-dir={0}, and etcd must find its WAL there. Pass that flag. If \
+         etcd will use another path, delete the file member/WAL_DIR"
     )]
     WalDir(String),
     #[error(
@@ -46,7 +46,7 @@ pub enum Obstacle {
 
 impl Obstacle {
     pub(super) fn can_be_forced(&self) -> bool {
-        !matches!(self, Self::Uncommitted { .. })
+        !matches!(self, Self::Uncommitted { .. } | Self::WalDir(_))
     }
 }
 
@@ -73,8 +73,10 @@ pub enum ToEtcdError {
     NotJoined,
     #[error("this member {0}, so its data must not be used. Convert the others; then {REJOIN}")]
     Excluded(&'static str),
-    #[error("this member is converted for etcd {0} already; run `rusd to-etcd --undo` first")]
-    OtherVersion(String),
+    #[error("this member was converted with {0}; run `rusd to-etcd --undo {0}` first")]
+    OtherFlags(String),
+    #[error("rusd's kept files do not open, so etcd's stay in place: {0}")]
+    KeptUnusable(StorageError),
     #[error(
         "etcd has voted or received entries since the conversion, so rusd's files are stale. Run \
          etcd on all members; they can then migrate to rusd again"

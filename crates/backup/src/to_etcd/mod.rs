@@ -15,9 +15,8 @@ mod error;
 mod log;
 mod requests;
 
+pub use directory::check_start;
 pub use error::{Obstacle, StartRefusal, ToEtcdError};
-
-pub(crate) use directory::check_start;
 
 use crate::buckets;
 use crate::export::Export;
@@ -89,11 +88,11 @@ impl ToEtcd<'_> {
     pub fn check(&self) -> Result<Option<Summary>, ToEtcdError> {
         let directory = DataDir::new(self.data_dir, self.wal_dir);
         if directory.holds_etcd() {
-            return Ok(None);
+            return directory.reject_other_flags(self.version).map(|()| None);
         }
         let source = self.open(&directory.member)?;
         let tail = log::translate(&source.store, |_| Ok(()))?;
-        let summary = self.summary(&source, &tail);
+        let summary = Self::summary(&source, &directory, &tail);
         let database_bytes = Export::measure(source.state, &|| true)?.bytes();
         Ok(Some(Summary { database_bytes, ..summary }))
     }
@@ -108,12 +107,7 @@ impl ToEtcd<'_> {
         let _lock = directory.lock()?;
         directory.settle()?;
         if directory.holds_etcd() {
-            return match directory.unused_receipt() {
-                Some(Receipt { version, .. }) if version != self.version => {
-                    Err(ToEtcdError::OtherVersion(version))
-                }
-                _ => Ok(None),
-            };
+            return directory.reject_other_flags(self.version).map(|()| None);
         }
         // Its lock keeps the member from starting until the end.
         let source = self.open(&directory.member)?;
@@ -128,7 +122,10 @@ impl ToEtcd<'_> {
     /// # Errors
     /// etcd is running or has changed its log, or the disk fails.
     pub fn undo(&self) -> Result<bool, ToEtcdError> {
-        DataDir::new(self.data_dir, self.wal_dir).undo()
+        DataDir::new(self.data_dir, self.wal_dir).undo(|kept| {
+            let member_id = identity::load(kept)?.map(|stored| stored.member_id);
+            self.inspect(kept, member_id).map(drop).map_err(ToEtcdError::KeptUnusable)
+        })
     }
 
     fn convert(
@@ -138,7 +135,7 @@ impl ToEtcd<'_> {
     ) -> Result<(Summary, PathBuf), ToEtcdError> {
         let (snap, wal) = directory.stage()?;
         let tail = log::write(source, &snap, &wal)?;
-        let mut summary = self.summary(source, &tail);
+        let mut summary = Self::summary(source, directory, &tail);
         let blocks = |obstacle: &Obstacle| !self.force || !obstacle.can_be_forced();
         if summary.obstacles.iter().any(blocks) {
             summary.obstacles.retain(blocks);
@@ -149,13 +146,25 @@ impl ToEtcd<'_> {
         let kept = directory.free_name();
         let path = self.data_dir.join(&kept);
         let version = self.version.into();
-        directory.install(&Receipt { version, kept, term, vote, last: tail.last })?;
+        let wal_dir = directory.wal_dir();
+        directory.install(&Receipt { version, wal_dir, kept, term, vote, last: tail.last })?;
         Ok((summary, path))
     }
 
     fn begin(&self, stage: &'static str, total: u64) {
         (self.on_stage)(stage);
         self.progress.begin(stage, 0, total);
+    }
+
+    fn inspect(&self, member: &Path, member_id: Option<u64>) -> Result<OpenedStore, StorageError> {
+        self.begin("reading rusd's data", 0);
+        let engine = engine::Options {
+            journal_dir: self.wal_dir.map(Into::into),
+            progress: Arc::clone(&self.progress),
+            ..engine::Options::default()
+        };
+        let options = raft::Options { engine, memory_bytes: MEMORY_BYTES, ..Default::default() };
+        raft::inspect_with(member, member_id, options)
     }
 
     fn open(&self, member: &Path) -> Result<Source, ToEtcdError> {
@@ -177,14 +186,7 @@ impl ToEtcd<'_> {
         if fenced::is_marked(member, false) {
             return Err(ToEtcdError::Excluded("was fenced in a split brain"));
         }
-        self.begin("reading rusd's data", 0);
-        let engine = engine::Options {
-            journal_dir: self.wal_dir.map(Into::into),
-            progress: Arc::clone(&self.progress),
-            ..engine::Options::default()
-        };
-        let options = raft::Options { engine, memory_bytes: MEMORY_BYTES, ..Default::default() };
-        let store = match raft::inspect_with(member, Some(stored.member_id), options) {
+        let store = match self.inspect(member, Some(stored.member_id)) {
             Err(StorageError::Locked(_)) => return Err(ToEtcdError::InUse(self.data_dir.into())),
             opened => opened?,
         };
@@ -209,14 +211,16 @@ impl ToEtcd<'_> {
     }
 
     /// Judges the state after the tail: what an operator has just cleared may be only there.
-    fn summary(&self, source: &Source, tail: &log::Tail) -> Summary {
+    fn summary(source: &Source, directory: &DataDir, tail: &log::Tail) -> Summary {
         let state = &source.store.state;
         let Image { members, limits, .. } = source.store.state_machine.pinned_state().image;
         let pending = members.iter().filter(|member| member.pending_voter);
         let wal_dir = bootstrap::recorded_wal_dir(&source.store.engine.directory());
+        let differs =
+            |own: &String| directory.with_wal_dir(Some(own)).wal_dir() != directory.wal_dir();
         let obstacles = [
             tail.obstacle.clone(),
-            wal_dir.filter(|_| self.wal_dir.is_none()).map(Obstacle::WalDir),
+            wal_dir.filter(differs).map(Obstacle::WalDir),
             (!limits.is_empty()).then_some(Obstacle::Limits),
             state.has_alarm(AlarmType::Corrupt).then_some(Obstacle::Corrupt),
         ];

@@ -24,6 +24,7 @@ for_each_version!(long:
     an_old_cluster_goes_to_etcd_twice,
     the_first_member_can_return,
     each_refusal_has_a_way_out,
+    five_members_go_host_by_host,
 );
 
 const FLAGS: [&str; 2] = ["--strict-reconfig-check=false", "--bcrypt-cost=4"];
@@ -94,6 +95,60 @@ async fn host_by_host_under_load(etcd: Etcd) {
     let ids = [&before, &after].map(|it| it.header.map(|it| (it.cluster_id, it.member_id)));
     assert_eq!(ids[0], ids[1]);
     assert!(after.raft_term > before.raft_term && after.raft_index > before.raft_index);
+}
+
+/// The first two wait together, with different logs and terms, until the third makes them a quorum.
+async fn five_members_go_host_by_host(etcd: Etcd) {
+    let mut cluster = Cluster::running(5, &[]).await;
+    let load = Load::start(&cluster).await;
+    cluster.make_leader(0).await;
+    for member in [0, 1] {
+        load.wait_for_writes(20).await;
+        cluster.kill(member);
+        switch(&mut cluster, member, etcd);
+    }
+    let has_learned = || cluster.log(0).contains("message with higher term");
+    eventually("the second one's term", || async { has_learned().then_some(()) }).await;
+    cluster.kill(0);
+    expect(&to_etcd(&cluster, 0, etcd, &["--undo"]), 0, "holds rusd's data again");
+    switch(&mut cluster, 0, etcd);
+    for member in 2..5 {
+        load.wait_for_writes(20).await;
+        cluster.kill(member);
+        switch(&mut cluster, member, etcd);
+    }
+    cluster.wait_all().await;
+    load.end().await;
+    assert_healthy(&cluster, &[0, 1, 2, 3, 4], etcd).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn settings_that_etcd_ignores_are_named() {
+    let mut cluster = Cluster::prepare(1, &[]);
+    let variable = "ETCD_EXPERIMENTAL_CORRUPT_CHECK_TIME";
+    cluster.members[0].environment.push((variable.into(), "1h".into()));
+    cluster.start_all();
+    cluster.wait_all().await;
+    expect(&to_etcd(&cluster, 0, Etcd::V3_7, &["--check"]), 0, &format!("ignores {variable}"));
+    assert!(!to_etcd(&cluster, 0, Etcd::V3_5, &["--check"]).stdout.contains("ignores"));
+
+    cluster.kill(0);
+    let member = &cluster.members[0];
+    let settings = serde_json::json!({
+        "name": "m0",
+        "data-dir": member.data_dir,
+        "listen-peer-urls": member.peer_url(),
+        "listen-client-urls": member.client_url(),
+        "advertise-client-urls": member.client_url(),
+        "compaction-batch-limit": 500,
+    });
+    let file = cluster.root().join("settings.json");
+    std::fs::write(&file, settings.to_string()).expect("written");
+    cluster.members[0].flags.push(format!("--config-file={}", file.display()));
+    cluster.start_all();
+    cluster.wait_all().await;
+    expect(&to_etcd(&cluster, 0, Etcd::V3_5, &["--check"]), 0, "ignores compaction-batch-limit in");
+    assert!(!to_etcd(&cluster, 0, Etcd::V3_7, &["--check"]).stdout.contains("ignores"));
 }
 
 /// An etcd without a quorum changes nothing, and rusd restarts beside it.

@@ -7,16 +7,18 @@ use rusd_testkit::disk::Disk;
 use rusd_testkit::operator::QUICK;
 use rusd_testkit::process::run;
 use rusd_testkit::shim::{DieAt, Shim};
-use rusd_testkit::{TEST_TIMEOUT, eventually, skipped};
+use rusd_testkit::{TEST_TIMEOUT, eventually, rusd, skipped};
 use std::fs::{self, File};
 use std::os::unix::fs::{FileExt, MetadataExt, chown};
 use std::path::Path;
+use std::process::Command;
 use std::time::Duration;
 
 for_each_version!(core: mistakes_are_refused);
 for_each_version!(long:
     an_interruption_at_any_step_leaves_a_usable_directory,
     a_failing_disk_replaces_nothing,
+    undo_keeps_the_only_complete_copy,
     root_converts_a_full_mount_point_of_another_user,
 );
 
@@ -149,6 +151,30 @@ async fn root_converts_a_full_mount_point_of_another_user(etcd: Etcd) {
     assert_serves(&mut cluster, etcd).await;
 }
 
+/// etcd gets another `--wal-dir` than the conversion. If it finds no WAL there, it deletes the
+/// directory with rusd's journal.
+async fn undo_keeps_the_only_complete_copy(etcd: Etcd) {
+    let mut cluster = Cluster::prepare(1, &QUICK);
+    use_wal_dir(&mut cluster);
+    fill(&mut cluster).await;
+    fs::remove_file(cluster.members[0].data_dir.join("member/WAL_DIR")).expect("it is recorded");
+    expect(&to_etcd(&cluster, 0, etcd, &["--wal-dir="]), 0, "Converted");
+    fs::remove_dir_all(cluster.root().join("wal")).expect("it exists");
+    let undo = ["--undo", "--wal-dir="];
+    expect(&to_etcd(&cluster, 0, etcd, &undo), 1, "kept files do not open");
+
+    // The original WAL shows nothing of a run on its copy.
+    let mut copy = Command::new("cp");
+    copy.arg("-a").arg(cluster.members[0].data_dir.join("member/wal")).arg(cluster.root());
+    expect(&run(copy, TEST_TIMEOUT), 0, "");
+    start_etcd(&mut cluster, 0, etcd);
+    cluster.wait_all().await;
+    client(&cluster, 0).put("by", "etcd").await.expect("a put");
+    cluster.terminate(0).await;
+    expect(&to_etcd(&cluster, 0, etcd, &undo), 1, "rusd's files are stale");
+    assert_serves(&mut cluster, etcd).await;
+}
+
 async fn mistakes_are_refused(etcd: Etcd) {
     let mut cluster = Cluster::prepare(1, &QUICK);
     use_wal_dir(&mut cluster);
@@ -156,7 +182,10 @@ async fn mistakes_are_refused(etcd: Etcd) {
     let path = |name| cluster.members[0].data_dir.join(name);
     let [member, kept, aside] = ["member", "member.rusd", "aside"].map(path);
     expect(&to_etcd(&cluster, 0, etcd, &["--version=3.4"]), 2, "must be 3.5, 3.6 or 3.7");
-    expect(&to_etcd(&cluster, 0, etcd, &["--wal-dir="]), 1, "ran with --wal-dir=");
+    let wrong = format!("--wal-dir={}", cluster.root().display());
+    for flag in ["--wal-dir=", &wrong] {
+        expect(&to_etcd(&cluster, 0, etcd, &[flag, "--force"]), 1, "ran with --wal-dir=");
+    }
     for marker in ["FENCED", "SET-BACK"] {
         fs::write(member.join(marker), "").expect("a write");
         expect(&to_etcd(&cluster, 0, etcd, &["--force"]), 1, "must not be used");
@@ -168,7 +197,12 @@ async fn mistakes_are_refused(etcd: Etcd) {
     let other = if etcd == Etcd::V3_6 { Etcd::V3_7 } else { Etcd::V3_6 };
     expect(&to_etcd(&cluster, 0, other, &[]), 0, "verifying etcd's files");
     expect(&run(cluster.command(0), TEST_TIMEOUT), 1, "was converted for etcd");
-    expect(&to_etcd(&cluster, 0, etcd, &[]), 1, "--undo");
+    let mut doctor = Command::new(rusd());
+    doctor.arg("doctor").args(cluster.command(0).get_args());
+    expect(&run(doctor, TEST_TIMEOUT), 1, "was converted for etcd");
+    for (version, flags) in [(etcd, &[][..]), (etcd, &["--check"]), (other, &[&wrong])] {
+        expect(&to_etcd(&cluster, 0, version, flags), 1, "--undo");
+    }
     expect(&to_etcd(&cluster, 0, etcd, &["--undo"]), 0, "rusd's data again");
     switch(&mut cluster, 0, etcd);
     cluster.wait_all().await;

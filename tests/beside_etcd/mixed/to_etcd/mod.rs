@@ -21,12 +21,12 @@ fn command(cluster: &Cluster, member: usize, etcd: Etcd, flags: &[&str]) -> Comm
     command
 }
 
-fn to_etcd(cluster: &Cluster, member: usize, etcd: Etcd, flags: &[&str]) -> RunOutput {
+pub fn to_etcd(cluster: &Cluster, member: usize, etcd: Etcd, flags: &[&str]) -> RunOutput {
     run(command(cluster, member, etcd, flags), TEST_TIMEOUT)
 }
 
 #[track_caller]
-fn expect(output: &RunOutput, code: i32, text: &str) {
+pub fn expect(output: &RunOutput, code: i32, text: &str) {
     let is_said = output.stdout.contains(text) || output.stderr.contains(text);
     assert!(output.code == Some(code) && is_said, "expected {code} and {text:?}: {output:?}");
 }
