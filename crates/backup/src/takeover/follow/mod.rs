@@ -4,6 +4,8 @@
 //! the same effect on the current state as on an etcd follower's. So there is no command for
 //! canaries only, and an entry that is never committed is never decoded.
 
+#[cfg(test)]
+mod fuzz;
 mod members;
 mod snapshot;
 
