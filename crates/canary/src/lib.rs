@@ -58,7 +58,8 @@ pub enum CanaryError {
     DiskFull(PathBuf),
     #[error(
         "the canary cannot catch up: etcd has compacted its log during each of {0} snapshot \
-         imports. Start it when etcd has fewer writes, or raise etcd's --snapshot-catchup-entries"
+         imports. Start it when etcd has fewer writes, or raise etcd's --snapshot-catchup-entries \
+         (--experimental-snapshot-catchup-entries in 3.5)"
     )]
     SnapshotLoop(u32),
 }

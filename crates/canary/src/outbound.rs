@@ -74,8 +74,9 @@ pub enum Page {
     Messages(MessageStream),
     /// The stream for appends, which only a leader fills.
     IdleStream,
-    /// The server version. The cluster version is withheld: a stale one keeps new members out.
-    Version((u64, u64)),
+    /// The server version, and during a downgrade the cluster version, which etcd 3.5 needs to
+    /// finish it. At other times that is withheld: a stale one keeps new members out.
+    Version((u64, u64), Option<(u64, u64)>),
     Probe,
     Malformed,
     NotFound,
@@ -219,9 +220,11 @@ impl IntoResponse for Page {
                 (StatusCode::OK, Body::from_stream(stream::unfold(frames, MessageStream::next)))
             }
             Self::IdleStream => (StatusCode::OK, Body::from_stream(stream::unfold((), idle))),
-            Self::Version((major, minor)) => {
+            Self::Version(server, cluster) => {
+                let dotted = |(major, minor)| format!("{major}.{minor}.0");
+                let cluster = cluster.map_or_else(|| "not_decided".into(), dotted);
                 let text =
-                    format!(r#"{{"etcdserver":"{major}.{minor}.0","etcdcluster":"not_decided"}}"#);
+                    format!(r#"{{"etcdserver":"{}","etcdcluster":"{cluster}"}}"#, dotted(server));
                 (StatusCode::OK, text.into())
             }
             Self::Probe => {

@@ -7,6 +7,7 @@ use crate::{Canary, CanaryError, Inbound, id_header};
 use axum::Router;
 use axum::body::{Body, to_bytes};
 use axum::extract::{Request, State};
+use rusd_config::names::major_minor;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
@@ -31,7 +32,9 @@ async fn serve(State(canary): State<Arc<Canary>>, request: Request) -> Page {
         // The leader's own version holds back neither an upgrade nor a downgrade.
         ("GET", ["version"]) => {
             let version = canary.outbox.version(canary.server.consensus.believed_leader());
-            version.map_or(Page::Unavailable, Page::Version)
+            let state = &canary.server.state;
+            let cluster = state.downgrade().and_then(|_| major_minor(&state.cluster_version()));
+            version.map_or(Page::Unavailable, |server| Page::Version(server, cluster))
         }
         ("GET", ["raft", "probing"]) => Page::Probe,
         ("GET", ["raft", "stream", kind @ ("message" | "msgapp"), from]) => {

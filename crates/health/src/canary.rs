@@ -85,11 +85,12 @@ impl Canary {
     pub fn summary(&self) -> String {
         let stop = self.stop.map(|stop| format!("stopped at revision {}; ", stop.revision));
         let last = self.matched_revision.map(|revision| format!(" (last at revision {revision})"));
+        let count = |count, noun| format!("{count} {noun}{}", if count == 1 { "" } else { "s" });
         format!(
-            "{}{} revisions applied, {} hash comparisons matched{} since its start",
+            "{}{} applied, {} matched{} since its start",
             stop.unwrap_or_default(),
-            self.applied_revisions,
-            self.hash_matches,
+            count(self.applied_revisions, "revision"),
+            count(self.hash_matches, "hash comparison"),
             last.unwrap_or_default()
         )
     }
@@ -117,7 +118,8 @@ impl Canary {
         let unread = " The canary has not read /metrics at an etcd follower's client URL.";
         format!(
             "Their client load differs: the canary applies every write, but etcd also serves your \
-             clients. Disk is the size of the database files, without write-ahead logs.{}",
+             clients. Disk is the size of the database files, without reserved space; only rusd's \
+             include the Raft log.{}",
             if self.etcd_member.is_none() { unread } else { "" }
         )
     }

@@ -17,6 +17,7 @@ use tonic::{Code, Request, Status};
 
 for_each_version!(core: random_requests_leave_the_same_state, logins_follow_etcds_users);
 for_each_version!(long: odd_entries_are_applied_as_etcd_does, a_takeover_refuses_a_disputed_txn);
+for_each_version!(long: a_login_with_jwt_makes_no_simple_token, a_denied_write_is_no_match);
 
 const USERS: [&str; 3] = ["root", "ann", "bob"];
 const CHEAP_PASSWORDS: &str = "--bcrypt-cost=4";
@@ -278,6 +279,39 @@ async fn logins_follow_etcds_users(etcd: Etcd) {
         assert_eq!(read(session, "a", false).await, Err(Code::Unauthenticated));
     }
     assert!(Session::log_in(canary(), "ann").await.is_err(), "the old password");
+}
+
+/// The operator has not given etcd's `--auth-token` to the canary.
+async fn a_login_with_jwt_makes_no_simple_token(etcd: Etcd) {
+    let mut trial = Trial::prepare(etcd, 1, &[CHEAP_PASSWORDS]);
+    let secret = trial.cluster.root().join("secret");
+    std::fs::write(&secret, "a secret of this test").expect("written");
+    let flag = format!("--auth-token=jwt,sign-method=HS256,priv-key={}", secret.display());
+    trial.cluster.members[0].flags.push(flag);
+    trial.start().await;
+    let root = enable_auth(&trial).await.remove(0);
+    assert_same_state(&trial, &root).await;
+    for index in 0..call!(root, maintenance.status, StatusRequest {}).expect("up").raft_index {
+        let guess = Session { client: trial.client(trial.canary), token: format!(".{index}") };
+        let refusal = call!(guess, kv.range, get("a")).expect_err("no token");
+        assert_eq!(refusal.code(), Code::Unauthenticated);
+    }
+}
+
+/// Only etcd denies the txn, and then stays at the revision before it, where the hashes are equal.
+async fn a_denied_write_is_no_match(etcd: Etcd) {
+    let mut trial = Trial::prepare(etcd, 1, &[CHEAP_PASSWORDS]);
+    trial.canary_flags(&["--corrupt-check-time=20ms", "--log-level=debug"]);
+    trial.start().await;
+    let sessions = enable_auth(&trial).await;
+    let perm = Some(Permission { perm_type: 2, key: "m".into(), range_end: "p".into() });
+    let grant = AuthRoleGrantPermissionRequest { name: "base".into(), perm };
+    call!(sessions[0], auth.role_grant_permission, grant).expect("granted");
+    let txn = then(vec![put("a", "1").op(), range("n", "a").op()]);
+    call!(sessions[1], kv.txn, txn).expect_err("denied");
+    trial.wait_log("etcd is still at revision 1").await;
+    call!(sessions[0], kv.put, put("b", "1")).expect("a write");
+    trial.wait_log("a txn with an inverted range").await;
 }
 
 /// etcd refuses some of these, but only after it has logged them.

@@ -4,6 +4,7 @@ use crate::conformance::build::{compact, range};
 use crate::etcd_files::dataset::{fill, rng};
 use crate::etcd_files::load::Load;
 use crate::mixed::harness::{Etcd, Trial, rusd_at, secure};
+use crate::mixed::to_etcd::{expect, to_etcd};
 use futures::StreamExt;
 use rand::RngExt;
 use rusd::pb::etcdserverpb::watch_request::RequestUnion;
@@ -251,6 +252,8 @@ async fn refuses_to_start_by_mistake(etcd: Etcd) {
         trial.cluster.kill(canary);
     }
 
+    expect(&to_etcd(&trial.cluster, canary, etcd, &["--force"]), 1, "this is a canary");
+
     // It was removed while it was down.
     remove_with_retry(&trial.cluster, 0, trial.id).await;
     trial.cluster.start(canary);
@@ -291,20 +294,32 @@ async fn refuses_an_untested_version() {
     trial.assert_unharmed().await;
 }
 
-/// etcd raises its cluster version only once every member reports the new one.
+/// etcd changes its cluster version, and ends a downgrade, only once every member agrees.
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "make mixed"]
-async fn does_not_hold_back_an_upgrade_of_etcd() {
+async fn does_not_hold_back_an_upgrade_or_a_downgrade_of_etcd() {
     let mut trial = Trial::running(Etcd::V3_5, 1, &[]).await;
-    for next in [Etcd::V3_6, Etcd::V3_7] {
+    let url = trial.cluster.members[0].client_url();
+    let wait_version = async |name: &str, etcd: Etcd| {
+        eventually(name, || async {
+            (http(&url, "/version").await?[name] == format!("{}.0", etcd.version())).then_some(())
+        })
+        .await;
+    };
+    for next in [Etcd::V3_6, Etcd::V3_5, Etcd::V3_6, Etcd::V3_7] {
+        if next == Etcd::V3_5 {
+            wait_version("storage", Etcd::V3_6).await;
+            output(&trial, 0, "ctl downgrade enable 3.5");
+            wait_version("storage", next).await;
+        }
         trial.cluster.terminate(0).await;
         trial.cluster.members[0].binary = next.binary();
         trial.start_etcd().await;
-        eventually("the new cluster version", || async {
-            let versions = http(&trial.cluster.members[0].client_url(), "/version").await?;
-            (versions["etcdcluster"] == format!("{}.0", next.version())).then_some(())
-        })
-        .await;
+        wait_version("etcdcluster", next).await;
+        if next == Etcd::V3_5 {
+            let has_ended = || trial.cluster.log(0).contains("the cluster has been downgraded");
+            eventually("the downgrade ends", || async { has_ended().then_some(()) }).await;
+        }
         assert_same_keys(&trial).await;
         trial.assert_unharmed().await;
     }

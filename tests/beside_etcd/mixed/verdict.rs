@@ -161,7 +161,7 @@ async fn status_gives_the_verdict_and_its_remedy(etcd: Etcd) {
     }
     trial.add_learner().await;
     trial.start_canary().await;
-    let summary = "5 revisions applied, 1 hash comparisons matched (last at revision 6)";
+    let summary = "5 revisions applied, 1 hash comparison matched (last at revision 6)";
     let text = eventually("a complete verdict", || async {
         let output = rusd_at(&trial.cluster, trial.canary, &["status"]);
         eprintln!("{}", output.stdout);

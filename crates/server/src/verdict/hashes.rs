@@ -40,6 +40,10 @@ enum Inconclusive {
     Malformed,
     #[error("a compaction has made the hashes incomparable")]
     Compaction,
+    #[error(
+        "etcd is still at revision {0}: it lags, or has rejected a write that rusd has applied"
+    )]
+    Lagging(i64),
     #[error("too few etcd members respond")]
     TooFew,
 }
@@ -71,6 +75,8 @@ pub async fn run(server: &Server, verdict: &Verdict) {
             if began.elapsed() > UNVERIFIED_AFTER {
                 tracing::warn!(%cause, "cannot compare hashes with etcd");
                 verdict.found.lock().is_unverified = true;
+            } else {
+                tracing::debug!(%cause, "retrying the comparison with etcd");
             }
             // Waiting for the log costs etcd nothing.
             if !matches!(cause, Inconclusive::Behind(_)) {
@@ -175,6 +181,7 @@ impl Comparer<'_> {
                 return Ok(Comparison::Different(revision + 1));
             }
         }
+        let wanted = own.revision;
         if asked == 0 && newest != own.revision {
             own = self.scan(newest)?;
         }
@@ -184,6 +191,9 @@ impl Comparer<'_> {
             return Err(Inconclusive::Compaction);
         }
         if number("hash") == i64::from(own.hash) {
+            if newest < wanted && self.may_hide_a_difference(newest) {
+                return Err(Inconclusive::Lagging(newest));
+            }
             return Ok(Comparison::Equal(own.revision));
         }
         if own.compact_revision > 0 && !self.has_older_key(own.revision)? {
@@ -197,6 +207,13 @@ impl Comparer<'_> {
             "the hash of an etcd member differs"
         );
         Ok(Comparison::Different(own.revision))
+    }
+
+    /// Whether a member that is behind the canary has not advanced since the last match, or ends
+    /// just before a disputed write.
+    fn may_hide_a_difference(&self, newest: i64) -> bool {
+        let matched = self.verdict.found.lock().matched_revision;
+        matched >= Some(newest) || self.verdict.disputed.lock().is_some_and(|it| it.0 == newest)
     }
 
     /// Without such a key, etcd also hashes whatever its compactions have not erased yet.

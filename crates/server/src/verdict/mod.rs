@@ -2,8 +2,8 @@
 //! cost.
 //!
 //! A hash mismatch or an unknown entry stops the canary for good. Its keys and leases then stay as
-//! they are, as evidence. It still follows the log and applies members, users and alarms, so that
-//! it can report, notice its removal, and vote if it was promoted.
+//! they are, as evidence, unless it needs a snapshot. It still follows the log and applies members,
+//! users and alarms, so that it can report, notice its removal, and vote if it was promoted.
 
 pub(crate) mod etcd;
 mod hashes;
@@ -14,7 +14,7 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use rusd_backup::takeover::follow::{self, Interpreter};
 use rusd_config::Config;
-use rusd_health::{Canary, CanaryStop};
+use rusd_health::{Canary, CanaryStop, Usage};
 use rusd_storage::apply::State;
 use rusd_storage::command::Proposal;
 use rusd_storage::command::proposal::Command;
@@ -219,6 +219,7 @@ pub fn report(server: &Server) -> Option<Canary> {
         applied_revisions,
         stop: verdict.stop.get().map(|stop| stop.cause),
         is_promoted: !server.state.all_members(|member| member.id != own || member.is_learner),
+        usage: Usage { disk_bytes: Some(server.engine.usage().file_bytes), ..found.usage },
         ..found
     })
 }

@@ -53,7 +53,7 @@ pub async fn run(server: &Server, verdict: &Verdict) {
             etcd: page.metric("process_cpu_seconds_total"),
         };
         first.take_if(|first| first.process != now.process);
-        record(server, verdict, member, &page, |secs| {
+        record(verdict, member, &page, |secs| {
             let first = first?;
             Some((secs(now)? - secs(first)?) / (now.at - first.at).as_secs_f64())
         });
@@ -65,7 +65,6 @@ pub async fn run(server: &Server, verdict: &Verdict) {
 }
 
 fn record(
-    server: &Server,
     verdict: &Verdict,
     member: Option<MemberRecord>,
     page: &HttpResponse,
@@ -77,7 +76,7 @@ fn record(
     let usage = Usage {
         cpu_cores: cores(|sample| sample.own),
         memory_bytes: system().resident_bytes(),
-        disk_bytes: Some(server.engine.usage().file_bytes),
+        ..Usage::default()
     };
     let mut found = verdict.found.lock();
     found.usage = usage;
