@@ -13,7 +13,7 @@ use super::error::{StartRefusal, ToEtcdError, failed};
 use crate::contents;
 use rusd_etcdfiles::bolt::read::{Database, Lock, ReadError};
 use rusd_etcdfiles::wal::write::{FIRST_SEGMENT, SEGMENT_BYTES};
-use rusd_etcdfiles::wal::{self, Log, WalError};
+use rusd_etcdfiles::wal::{self, Log, Owner, WalError};
 use rusd_gocompat::shell_quote;
 use rusd_identity as identity;
 use rusd_storage::engine::{free_bytes, sync_directory};
@@ -132,7 +132,7 @@ impl DataDir {
         }
     }
 
-    fn receipt(&self) -> Option<Receipt> {
+    pub fn receipt(&self) -> Option<Receipt> {
         let receipt = serde_json::from_slice(&fs::read(self.member.join(RECEIPT)).ok()?).ok();
         receipt.filter(|it: &Receipt| it.kept.starts_with(KEPT) && !it.kept.contains('/'))
     }
@@ -250,7 +250,7 @@ impl DataDir {
     /// See [`super::ToEtcd::undo`]. `verify` opens the kept files, before etcd's are deleted.
     pub fn undo(
         &self,
-        verify: impl FnOnce(&Path) -> Result<(), ToEtcdError>,
+        verify: impl FnOnce(&Path, u64) -> Result<(), ToEtcdError>,
     ) -> Result<bool, ToEtcdError> {
         let _lock = self.lock()?;
         self.settle()?;
@@ -267,6 +267,12 @@ impl DataDir {
         }
         self.reject_running_etcd()?;
         let log = Log::open(&self.wal)?;
+        let kept = self.root.join(receipt.kept);
+        let Owner { member, cluster } = log.owner();
+        if identity::load(&kept)?.map(|it| (it.member_id, it.cluster_id)) != Some((member, cluster))
+        {
+            return Err(ToEtcdError::ForeignWal(member));
+        }
         // A higher term alone is no promise: another converted member may have brought it.
         let has_voted = log.last_vote().is_some_and(|vote| vote != (receipt.term, receipt.vote));
         // With another --wal-dir, etcd changes only the database.
@@ -275,8 +281,7 @@ impl DataDir {
         if has_voted || has_applied || last_entry(&log)? != receipt.last {
             return Err(ToEtcdError::Stale);
         }
-        let kept = self.root.join(receipt.kept);
-        verify(&kept)?;
+        verify(&kept, member)?;
         rename(&kept, &self.staging)?;
         remove(&self.staging.join(MARKER))?;
         sync(&self.staging)?;

@@ -75,6 +75,8 @@ pub enum ToEtcdError {
     Excluded(&'static str),
     #[error("this member was converted with {0}; run `rusd to-etcd --undo {0}` first")]
     OtherFlags(String),
+    #[error("that WAL belongs to another member, {0:x}; check --wal-dir")]
+    ForeignWal(u64),
     #[error("rusd's kept files do not open, so etcd's stay in place: {0}")]
     KeptUnusable(StorageError),
     #[error(

@@ -122,9 +122,12 @@ impl ToEtcd<'_> {
     /// # Errors
     /// etcd is running or has changed its log, or the disk fails.
     pub fn undo(&self) -> Result<bool, ToEtcdError> {
-        DataDir::new(self.data_dir, self.wal_dir).undo(|kept| {
-            let member_id = identity::load(kept)?.map(|stored| stored.member_id);
-            self.inspect(kept, member_id).map(drop).map_err(ToEtcdError::KeptUnusable)
+        let mut directory = DataDir::new(self.data_dir, self.wal_dir);
+        if let (None, Some(receipt)) = (self.wal_dir, directory.receipt()) {
+            directory = directory.with_wal_dir(receipt.wal_dir.as_deref());
+        }
+        directory.undo(|kept, member| {
+            self.inspect(kept, member).map(drop).map_err(ToEtcdError::KeptUnusable)
         })
     }
 
@@ -156,7 +159,7 @@ impl ToEtcd<'_> {
         self.progress.begin(stage, 0, total);
     }
 
-    fn inspect(&self, member: &Path, member_id: Option<u64>) -> Result<OpenedStore, StorageError> {
+    fn inspect(&self, member: &Path, member_id: u64) -> Result<OpenedStore, StorageError> {
         self.begin("reading rusd's data", 0);
         let engine = engine::Options {
             journal_dir: self.wal_dir.map(Into::into),
@@ -164,7 +167,7 @@ impl ToEtcd<'_> {
             ..engine::Options::default()
         };
         let options = raft::Options { engine, memory_bytes: MEMORY_BYTES, ..Default::default() };
-        raft::inspect_with(member, member_id, options)
+        raft::inspect_with(member, Some(member_id), options)
     }
 
     fn open(&self, member: &Path) -> Result<Source, ToEtcdError> {
@@ -186,7 +189,7 @@ impl ToEtcd<'_> {
         if fenced::is_marked(member, false) {
             return Err(ToEtcdError::Excluded("was fenced in a split brain"));
         }
-        let store = match self.inspect(member, Some(stored.member_id)) {
+        let store = match self.inspect(member, stored.member_id) {
             Err(StorageError::Locked(_)) => return Err(ToEtcdError::InUse(self.data_dir.into())),
             opened => opened?,
         };

@@ -19,6 +19,7 @@ for_each_version!(long:
     an_interruption_at_any_step_leaves_a_usable_directory,
     a_failing_disk_replaces_nothing,
     undo_keeps_the_only_complete_copy,
+    undo_keeps_the_wal_of_another_member,
     root_converts_a_full_mount_point_of_another_user,
 );
 
@@ -175,6 +176,22 @@ async fn undo_keeps_the_only_complete_copy(etcd: Etcd) {
     assert_serves(&mut cluster, etcd).await;
 }
 
+/// Both logs end with the same term, vote and index.
+async fn undo_keeps_the_wal_of_another_member(etcd: Etcd) {
+    let mut cluster = Cluster::running(2, &[]).await;
+    client(&cluster, 0).put("k", "v").await.expect("a put");
+    for member in 0..2 {
+        cluster.kill(member);
+    }
+    for member in 0..2 {
+        expect(&to_etcd(&cluster, member, etcd, &[]), 0, "Converted");
+    }
+    let wal = cluster.members[1].data_dir.join("member/wal");
+    let flags = ["--undo", &format!("--wal-dir={}", wal.display())];
+    expect(&to_etcd(&cluster, 0, etcd, &flags), 1, "belongs to another member");
+    expect(&to_etcd(&cluster, 1, etcd, &["--undo"]), 0, "rusd's data again");
+}
+
 async fn mistakes_are_refused(etcd: Etcd) {
     let mut cluster = Cluster::prepare(1, &QUICK);
     use_wal_dir(&mut cluster);
@@ -203,7 +220,7 @@ async fn mistakes_are_refused(etcd: Etcd) {
     for (version, flags) in [(etcd, &[][..]), (etcd, &["--check"]), (other, &[&wrong])] {
         expect(&to_etcd(&cluster, 0, version, flags), 1, "--undo");
     }
-    expect(&to_etcd(&cluster, 0, etcd, &["--undo"]), 0, "rusd's data again");
+    expect(&to_etcd(&cluster, 0, etcd, &["--undo", "--wal-dir="]), 0, "rusd's data again");
     switch(&mut cluster, 0, etcd);
     cluster.wait_all().await;
     expect(&to_etcd(&cluster, 0, etcd, &[]), 0, "holds etcd's data already");
