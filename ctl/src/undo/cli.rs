@@ -134,6 +134,7 @@ pub static UNDO: Command = Command {
             "with-old-encryption",
             "Also restore objects whose encryption key is no longer in use",
         ),
+        Flag::bool("terminating", "Whether an encrypted namespace or object is being deleted"),
         Flag::new(
             "to-time",
             FlagKind::Text,

@@ -358,8 +358,10 @@ async fn encrypted_objects_lose_their_marks() {
     }
     let revision = format!("--to-revision={}", store.revision().await - 2);
     assert_says(&store.undo(&["--yes"]), 1, &["may have marked it", &revision]);
-    assert_says(&store.undo(&["--yes", &revision]), 1, &["may be deleting"]);
-    let ended = store.undo(&["--yes", &revision, "--controllers-stopped"]);
+    assert_says(&store.undo(&["--yes", &revision]), 1, &["Add --terminating"]);
+    assert_says(&store.undo(&["--yes", &revision, "--terminating=false"]), 0, &["Nothing to do"]);
+    assert_says(&store.undo(&["--yes", &revision, "--terminating"]), 1, &["still deleting"]);
+    let ended = store.undo(&["--yes", &revision, "--terminating", "--controllers-stopped"]);
     assert_says(&ended, 0, &["replaces any later change", "2 objects restored and verified"]);
     assert_eq!([store.get(SHOP).await, store.get(CLAIM).await], [ENCRYPTED; 2]);
 }
@@ -368,29 +370,46 @@ async fn encrypted_objects_lose_their_marks() {
 async fn a_cluster_scoped_object_accounts_for_all_its_dependents() {
     let store = Store::start().await;
     let owned = "namespaces/owned";
+    let hidden = "example.com/widgets/shop/hidden";
+    store.put(hidden, ENCRYPTED).await;
     store.create(owned, "Namespace", Some(DEFINITION), json!({})).await;
     let revision = format!("--to-revision={}", store.revision().await);
     let widget = store.get(WIDGET).await;
     store.mark(DEFINITION).await;
     store.mark(WIDGET).await;
+    store.put(hidden, format!("{ENCRYPTED}, marked")).await;
     store.delete(&[owned]).await;
     let undo = |flag| {
         let args = ["undo", flag, &revision, "--yes", "--controllers-stopped"];
         run(command(&store.cluster, &args), TEST_TIMEOUT)
     };
     let next = format!("--namespace=owned {revision}");
-    assert_says(&undo("--object=crd/widgets.example.com"), 0, &["2 objects restored", &next]);
-    assert_eq!(store.get(WIDGET).await, widget);
+    assert_says(&undo("--object=crd/widgets.example.com"), 0, &["3 objects restored", &next]);
+    assert_eq!([store.get(WIDGET).await, store.get(hidden).await], [widget, ENCRYPTED.into()]);
     assert_says(&undo("--namespace=owned"), 0, &["1 object restored and verified"]);
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn manifests_include_what_a_terminating_namespace_still_has() {
+async fn manifests_include_what_is_about_to_be_deleted() {
     let store = Store::start().await;
     store.mark(SHOP).await;
+    store.mark(DEFINITION).await;
     store.delete(&[SERVICE]).await;
-    let output = format!("--output={}", store.cluster.root().join("shop.yaml").display());
-    assert_says(&store.undo(&[&output]), 0, &["Apply it once it is gone", "Wrote 6 objects"]);
+    for path in [SECRET, WIDGET] {
+        let mut object = store.get(path).await;
+        object["spec"]["changed"] = "later".into();
+        store.put(path, object).await;
+    }
+    // The Widget of the namespace lacks its definition.
+    for (root, code, count) in
+        [("--namespace=shop", 1, 5), ("--object=crd/widgets.example.com", 0, 2)]
+    {
+        let file = store.cluster.root().join(format!("{count}.yaml"));
+        let args = ["undo", root, &format!("--output={}", file.display())];
+        let ended = run(command(&store.cluster, &args), TEST_TIMEOUT);
+        assert_says(&ended, code, &["once it is gone", &format!("Wrote {count} objects")]);
+        assert!(std::fs::read_to_string(file).expect("manifests").contains("changed: later"));
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]

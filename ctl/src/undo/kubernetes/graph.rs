@@ -7,6 +7,7 @@ use crate::exit::{FAILED, Outcome, fail};
 use crate::native::USAGE_ERROR;
 use crate::undo::cluster::Cluster;
 use crate::undo::past::Past;
+use crate::undo::write::read_current;
 use rusd_kube::Key;
 use std::collections::{HashMap, HashSet};
 use std::time::Duration;
@@ -62,10 +63,14 @@ impl Graph {
         let prefix = &request.prefix;
         let namespace = request.namespace.as_deref();
         // A cluster-scoped object can have dependents anywhere. Read only those that were deleted.
-        let survivors = match (namespace, cluster) {
-            (None, Some(cluster)) => live::survivors(cluster, prefix, past.revision).await?,
-            _ => HashSet::new(),
-        };
+        let mut survivors = HashSet::new();
+        if let (None, Some(cluster)) = (namespace, cluster) {
+            // Manifests are applied once a terminating root is gone, with all its dependents.
+            let now = read_current(cluster, &[root.as_bytes()]).await?;
+            if request.output.is_none() || !now.iter().flatten().any(live::may_be_marked) {
+                survivors = live::survivors(cluster, prefix, past.revision).await?;
+            }
+        }
         let wanted = |bytes: &[u8]| match Key::parse(prefix, bytes) {
             Some(key) if key.is_transient() => false,
             Some(Key { namespace: None, .. }) => true,

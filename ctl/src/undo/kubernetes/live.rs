@@ -7,6 +7,7 @@ use crate::undo::cli::KeyRange;
 use crate::undo::cluster::{Cluster, DEFAULT_MAX_TXN_OPS, Pages};
 use crate::undo::deletion::is_marked;
 use crate::undo::write::read_current;
+use rusd_kube::Encoding;
 use std::collections::{BTreeSet, HashMap, HashSet};
 
 /// Values per page of a scan. Each may have more than 1 MiB.
@@ -32,6 +33,10 @@ pub async fn read(
     Ok(found)
 }
 
+pub fn may_be_marked(kv: &KeyValue) -> bool {
+    is_marked(&kv.value) || rusd_kube::encoding(&kv.value) == Encoding::Encrypted
+}
+
 /// The keys of the objects that have existed since `revision`, and were not marked after it.
 pub async fn survivors(
     cluster: &Cluster,
@@ -51,7 +56,7 @@ pub async fn survivors(
     for batch in changed.chunks(DEFAULT_MAX_TXN_OPS) {
         let batch: Vec<&[u8]> = batch.iter().map(Vec::as_slice).collect();
         let found = read_current(cluster, &batch).await?.into_iter().flatten();
-        survivors.extend(found.filter(|kv| !is_marked(&kv.value)).map(|kv| kv.key));
+        survivors.extend(found.filter(|kv| !may_be_marked(kv)).map(|kv| kv.key));
     }
     Ok(survivors)
 }

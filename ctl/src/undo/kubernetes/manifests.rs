@@ -42,7 +42,8 @@ pub fn render(plan: &mut Plan<'_>) -> (String, usize) {
             plan.actions[index] = Some(Action::Skip);
             continue;
         }
-        let mut fields = object.decode();
+        let mut fields =
+            plan.same(index).filter(|now| !now.is_terminating).unwrap_or(object).decode();
         if object.is_encrypted() {
             let reason = "it is encrypted at rest, so it can only be restored without --output";
             plan.decide(index, if is_root { Action::Blocked } else { Action::Skip }, reason);

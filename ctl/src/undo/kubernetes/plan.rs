@@ -5,7 +5,7 @@ use super::graph::Graph;
 use super::object::Object;
 use super::request::Request;
 use super::{live, uid};
-use crate::exit::Outcome;
+use crate::exit::{FAILED, Outcome, fail};
 use crate::undo::cluster::Cluster;
 use serde::Serialize;
 use std::collections::{BTreeSet, HashSet};
@@ -73,7 +73,7 @@ impl<'a> Plan<'a> {
             surroundings: Surroundings::read(cluster, graph, request).await?,
             current: live::read(cluster, &request.prefix, &keys.collect()).await?,
         };
-        plan.assume_hidden_marks();
+        plan.assume_hidden_marks()?;
         // In a cycle of owners, one is decided before its owner.
         for &index in &graph.selected {
             plan.actions[index] = Some(Action::Restore);
@@ -146,21 +146,31 @@ impl<'a> Plan<'a> {
         self.same(self.graph.root).is_some_and(|root| root.is_terminating)
     }
 
-    /// Any update of an encrypted object may have marked it. That is assumed of the root, unless
-    /// its kind is usually deleted at once, and of all that a terminating root takes with it.
-    fn assume_hidden_marks(&mut self) {
+    /// Any update of an encrypted object may have marked it. For the root the operator must say so.
+    /// If that is terminating, it is assumed of the others.
+    fn assume_hidden_marks(&mut self) -> Outcome {
         let Graph { objects, root, selected, .. } = self.graph;
-        let first = (!objects[*root].is(&["secrets", "configmaps"])).then_some(root);
-        for index in first.into_iter().chain(selected) {
-            let old = &objects[*index].kv;
-            if (Some(index) == first || self.is_root_terminating())
-                && let Some(now) = self.current.get_mut(&old.key)
+        for index in [root].into_iter().chain(selected) {
+            let old = &objects[*index];
+            let is_marked = if index == root {
+                self.request.is_terminating
+            } else {
+                Some(self.is_root_terminating())
+            };
+            if let Some(now) = self.current.get_mut(&old.kv.key)
+                && now.is_encrypted()
+                && now.kv.create_revision == old.kv.create_revision
+                && now.kv.value != old.kv.value
             {
-                now.is_terminating |= now.is_encrypted()
-                    && now.kv.create_revision == old.create_revision
-                    && now.kv.value != old.value;
+                let Some(is_marked) = is_marked else {
+                    let advice = "Add --terminating if `kubectl get -o yaml` shows a \
+                                  deletionTimestamp, or else --terminating=false";
+                    return fail(FAILED, format!("{old} is encrypted, and was updated. {advice}"));
+                };
+                now.is_terminating = is_marked;
             }
         }
+        Ok(())
     }
 
     fn compare(&mut self, index: usize) {
@@ -192,15 +202,16 @@ impl<'a> Plan<'a> {
             }
             Some(true) => self.decide(index, refusal, terminating),
             // It will be deleted before the manifests can be applied.
-            Some(false) if self.request.output.is_some() && self.is_root_terminating() => {}
+            Some(false)
+                if is_same && self.request.output.is_some() && self.is_root_terminating() => {}
             Some(false) if is_same => self.actions[index] = Some(Action::Exists),
             Some(false) if object.is(&["namespaces"]) => {
                 let reason = "its name is taken by a new namespace, which receives the objects";
                 self.decide(index, Action::Skip, reason);
             }
             Some(false) if is_hidden => {
-                let reason = "its name is taken by an encrypted object, which is kept. If an earlier \
-                              run has restored it, it was only updated since";
+                let reason = "its name is taken by an encrypted object, which is kept. If an \
+                              earlier run has restored it, it was only updated since";
                 self.decide(index, refusal, reason);
             }
             Some(false) => {

@@ -58,6 +58,8 @@ pub struct Request {
     pub confirmation: Confirmation,
     pub controllers_stopped: bool,
     pub with_old_encryption: bool,
+    /// What the operator says of an encrypted root, whose mark is hidden.
+    pub is_terminating: Option<bool>,
 }
 
 /// Whether the flags select Kubernetes objects rather than keys.
@@ -65,7 +67,14 @@ pub fn is_requested(flags: &Flags) -> Outcome<bool> {
     if flags.is_set("namespace") || flags.is_set("object") {
         return Ok(true);
     }
-    let own = ["etcd-prefix", "snapshot", "output", "controllers-stopped", "with-old-encryption"];
+    let own = [
+        "etcd-prefix",
+        "snapshot",
+        "output",
+        "controllers-stopped",
+        "with-old-encryption",
+        "terminating",
+    ];
     reject(flags, &own, "needs --namespace or --object").map(|()| false)
 }
 
@@ -121,6 +130,7 @@ impl Request {
             confirmation: RestoreOptions::read(flags)?.confirmation,
             controllers_stopped: flags.bool("controllers-stopped"),
             with_old_encryption: flags.bool("with-old-encryption"),
+            is_terminating: flags.is_set("terminating").then(|| flags.bool("terminating")),
         })
     }
 

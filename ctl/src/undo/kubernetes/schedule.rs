@@ -126,8 +126,7 @@ impl<'a> Schedule<'a> {
         let root = plan.current(plan.graph.root).filter(|root| root.is_terminating);
         let doomed = plan.with(Action::Exists).find(awaits_collection).map(|index| &objects[index]);
         let fault = if let Some(object) = root.or(doomed) {
-            let is = if object.is_encrypted() { "may be" } else { "is still" };
-            format!("Kubernetes {is} deleting {object}. Wait until it is gone, or")
+            format!("Kubernetes is still deleting {object}. Wait until it is gone, or")
         } else if let Some(index) = plan.with(Action::Restore).find(is_opaque) {
             let resource = &objects[index].resource;
             format!("{resource} are encrypted, so their owners and conflicts are unknown. First")
