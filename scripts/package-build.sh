@@ -18,8 +18,8 @@ set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
 archs=("$@")
 [ $# -gt 0 ] || archs=(amd64 arm64)
-# The amd64 binary is 35.5 MB, and the goal is 25. This catches size regressions.
-bytes_max=36000000
+# This catches size regressions. The goal for amd64 is 25 MB; at 35.5 MB the binary fails the check.
+bytes_max=27000000
 sysroot=$(rustc --print sysroot)
 host=$(rustc -vV | sed -n 's/^host: //p')
 # Rust's own tool handles all architectures, unlike that of most systems.
