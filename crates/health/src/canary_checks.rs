@@ -25,7 +25,7 @@ pub fn findings(context: &CheckContext<'_>) -> Vec<Finding> {
             let cause = if stop.is_mismatch { "hash mismatch at" } else { "unknown entry after" };
             let text = format!(
                 "Canary {name} has stopped serving: {cause} revision {}. etcd is not affected. Do \
-                 not migrate; stop the canary, keep its data dir and log, and report it.",
+                 not migrate; copy the canary's data dir and log now, and report it.",
                 stop.revision
             );
             found.push(finding("canary_stopped", text, context.log_of(member)));
