@@ -309,7 +309,7 @@ authenticate() {
 
 restore_to_etcd() {
     local step
-    for step in 2 3 4; do run "migration#back-to-etcd-with-a-snapshot.$step"; done
+    for step in 2 3 4; do run "back-to-etcd#with-a-snapshot.$step"; done
     all_members_run etcd
     has_data a b c
 }
@@ -333,7 +333,7 @@ migrate() {
     local host volume
     # etcd preallocates its write-ahead log, and each step keeps a copy of the data.
     for volume in "${volumes[@]}"; do mount --options-mode=ignore -o remount,size=1G "$volume"; done
-    run migration#back-to-etcd-with-a-snapshot.1
+    run back-to-etcd#with-a-snapshot.1
     admin "ETCDCTL_ENDPOINTS=http://10.0.0.1:2379 etcdctl snapshot save former.db
         /opt/etcd/etcdutl snapshot status former.db -w json"
     expect '"version":"3.6.0"'

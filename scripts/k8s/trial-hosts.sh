@@ -13,7 +13,7 @@ SEED=${SEED:-$RANDOM}
 . scripts/operations/etcd.sh
 scheme=https QUOTA_BYTES=$((2 << 30))
 create_hosts "$1"
-extract_blocks docs/{canary,install,migration,tls}.md
+extract_blocks docs/{back-to-etcd,canary,install,migration,tls}.md
 
 run tls#create-certificates.1
 run tls#install-certificates.1

@@ -42,7 +42,7 @@ migrate_live() {
 
 convert_first_host() {
     : >"$WORK/a/run/rusd.log"
-    run migration#back-to-etcd.2 a
+    run back-to-etcd#convert-the-members.2 a
     eventually grep -q 'is starting a new election' "$WORK/a/run/rusd.log"
     healthy b c
 }
@@ -52,13 +52,13 @@ list_ids() { admin "etcdctl member list -w fields" && grep -E '^"(ClusterID|ID|N
 convert_to_etcd() {
     local ids
     ids=$(list_ids)
-    run migration#back-to-etcd.1
+    run back-to-etcd#convert-the-members.1
     convert_first_host
-    run migration#undo-a-conversion.1
+    run back-to-etcd#undo-a-conversion.1
     all_members_run rusd
     convert_first_host
-    run migration#back-to-etcd.2 b c
-    run migration#back-to-etcd.3
+    run back-to-etcd#convert-the-members.2 b c
+    run back-to-etcd#convert-the-members.3
     all_members_run etcd
     [ "$(list_ids)" = "$ids" ] || fail "the IDs have changed"
 }

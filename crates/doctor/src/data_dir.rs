@@ -195,7 +195,7 @@ fn check_content(target: &Target) -> Option<Finding> {
     let (data_dir, member) = (&target.config.data_dir, &target.member_dir);
     let shown = shell_quote(data_dir.display());
     if let Err(refusal) = to_etcd::check_start(data_dir, target.config.wal_dir.as_deref()) {
-        return Some(Finding::error(refusal.to_string(), "see docs/migration.md#back-to-etcd"));
+        return Some(Finding::error(refusal.to_string(), "see docs/back-to-etcd.md"));
     }
     match &target.identity {
         Err(error @ IdentityError::UnknownFormat { .. }) => {
