@@ -45,8 +45,7 @@ const MAX_MESSAGE_BYTES: usize = 16 << 20;
 
 /// The location of etcd's data, from the flags.
 pub fn takeover(config: &Config) -> TakeOver {
-    let (data_dir, wal_dir) = (config.data_dir.clone(), config.wal_dir.clone());
-    TakeOver { data_dir, wal_dir, ttl_min_secs: config.lease_ttl_min_secs() }
+    TakeOver::new(config)
 }
 
 /// The snapshot of the running etcd.

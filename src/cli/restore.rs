@@ -253,11 +253,7 @@ fn restore(matches: &ArgMatches, config: &Config, flags: &Flags) -> Result<Strin
         bump: bump.filter(|by| *by > 0),
         replaced,
     };
-    let place = TakeOver {
-        data_dir: config.data_dir.clone(),
-        wal_dir: config.wal_dir.clone(),
-        ttl_min_secs: config.lease_ttl_min_secs(),
-    };
+    let place = TakeOver::new(config);
     let choice = MemberChoice {
         is_given: matches.get_flag("other-members") || matches.contains_id("members"),
         is_forced: config.force_new_cluster,

@@ -8,10 +8,10 @@
 use super::contents::{self, ContentsError};
 use rusd_etcdfiles::bolt::read::Database;
 use rusd_storage::cluster::{IMPORTS_BEGIN, Origin};
+use rusd_storage::command::MemberRecord;
 use rusd_storage::command::state::{
     Image, LogPosition as StoredPosition, Membership, Node, StoredMembership, Voters,
 };
-use rusd_storage::command::{EncodedProposal, MemberRecord};
 use rusd_storage::raft::{self, Import};
 use rusd_storage::{KeyValue, LogPosition, Record, Revision, StorageError};
 use std::time::{Duration, Instant};
@@ -21,9 +21,6 @@ use std::time::{Duration, Instant};
 pub const MEMORY_BYTES: u64 = 64 << 20;
 /// How often a long import logs its progress.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
-
-/// An etcd log entry with its etcd position. A leader's first entry has no command.
-pub type Entry = (LogPosition, Option<EncodedProposal>);
 
 /// Maps an etcd log position to rusd's log, which counts from 0.
 pub fn position(etcd_position: LogPosition) -> LogPosition {

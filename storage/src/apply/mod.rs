@@ -480,35 +480,21 @@ fn command(
         Command::Authenticate(login) => {
             Ok(auth::authenticate(parts, position, proposal.auth_revision, &login.name))
         }
-        Command::AuthEnable(_) => Ok(auth::change(parts, AuthView::enable)),
-        Command::AuthDisable(_) => Ok(auth::change(parts, AuthView::disable)),
-        Command::UserAdd(add) => Ok(auth::change(parts, |auth| auth.add_user(add))),
-        Command::UserDelete(delete) => {
-            Ok(auth::change(parts, |auth| auth.delete_user(&delete.name)))
-        }
-        Command::UserChangePassword(change) => {
-            Ok(auth::change(parts, |auth| auth.change_password(change)))
-        }
-        Command::UserGrantRole(grant) => {
-            Ok(auth::change(parts, |auth| auth.grant_role(&grant.user, &grant.role)))
-        }
-        Command::UserRevokeRole(revoke) => {
-            Ok(auth::change(parts, |auth| auth.revoke_role(&revoke.user, &revoke.role)))
-        }
-        Command::RoleAdd(add) => Ok(auth::change(parts, |auth| auth.add_role(&add.name))),
-        Command::RoleDelete(delete) => {
-            Ok(auth::change(parts, |auth| auth.delete_role(&delete.name)))
-        }
-        Command::RoleGrantPermission(grant) => {
-            Ok(auth::change(parts, |auth| auth.grant_permission(grant)))
-        }
-        Command::RoleAddPermission(grant) => {
-            Ok(auth::change(parts, |auth| auth.add_permission(grant)))
+        Command::AuthEnable(_)
+        | Command::AuthDisable(_)
+        | Command::UserAdd(_)
+        | Command::UserDelete(_)
+        | Command::UserChangePassword(_)
+        | Command::UserGrantRole(_)
+        | Command::UserRevokeRole(_)
+        | Command::RoleAdd(_)
+        | Command::RoleDelete(_)
+        | Command::RoleGrantPermission(_)
+        | Command::RoleAddPermission(_)
+        | Command::RoleRevokePermission(_) => {
+            Ok(auth::change(parts, |auth| auth.rule_for(command)))
         }
         Command::ChangeLimits(change) => limits::change(parts, position, change),
-        Command::RoleRevokePermission(revoke) => {
-            Ok(auth::change(parts, |auth| auth.revoke_permission(revoke)))
-        }
     }
 }
 

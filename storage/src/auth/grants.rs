@@ -45,6 +45,12 @@ pub(super) fn plan(granted: &[Permission], new: &Permission) -> GrantPlan {
     }
 }
 
+pub(super) fn is_ambiguous(granted: &[Permission], new: &Permission) -> bool {
+    granted.len() >= MAX_ORDERED
+        && granted.iter().filter(|old| old.key == new.key).count() > 1
+        && granted.iter().any(|old| is_for_same_range(old, new))
+}
+
 /// etcd's rule. For a large role only older members log it, and only where it adds in their order.
 /// It replaces there if the order can't matter, as for the second of two concurrent grants.
 pub(super) fn replacing_first(granted: &[Permission], new: &Permission) -> Vec<Permission> {

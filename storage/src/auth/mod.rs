@@ -41,7 +41,8 @@ pub use permissions::Permissions;
 pub(crate) use rules::RuleResult;
 pub use view::{AuthView, User};
 
-use crate::command::state::{AuthChange, auth_change::Change};
+use crate::command::proposal::Command;
+use crate::command::state::{AuthChange, Image, auth_change::Change};
 use crate::error::AuthRejection;
 use parking_lot::RwLock;
 use std::sync::Arc;
@@ -63,6 +64,17 @@ impl Auth {
         let (enabled, revision) =
             (AtomicBool::new(view.is_enabled()), AtomicU64::new(view.revision()));
         Self { view: RwLock::new(Arc::new(view)), enabled, revision }
+    }
+
+    /// A copy outside any store, for [`Self::preview`].
+    pub fn of_image(image: &Image) -> Self {
+        Self::new(image.auth.clone().map(AuthView::restored).unwrap_or_default())
+    }
+
+    /// Makes the change that applying this user's command would make, if any.
+    pub fn preview(&self, user: &str, command: &Command) {
+        // A rejection changes nothing.
+        let _ = self.change(|auth| auth.must_be_root(user).and_then(|()| auth.rule_for(command)));
     }
 
     /// Returns an immutable view of the current state; no lock is held afterwards.

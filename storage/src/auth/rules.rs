@@ -4,6 +4,7 @@
 //! `None` is a no-op, which leaves the auth revision unchanged.
 
 use super::{AuthView, GrantPlan, ROOT, grants};
+use crate::command::proposal::Command;
 use crate::command::state::{Role, User, auth_change::Change};
 use crate::command::{
     Permission, RoleGrantPermission, RoleRevokePermission, UserAdd, UserChangePassword,
@@ -14,6 +15,25 @@ use crate::error::AuthRejection;
 pub(crate) type RuleResult = Result<Option<Change>, AuthRejection>;
 
 impl AuthView {
+    /// The change that a command makes. Those that don't manage auth make none.
+    pub(crate) fn rule_for(&self, command: &Command) -> RuleResult {
+        match command {
+            Command::AuthEnable(_) => self.enable(),
+            Command::AuthDisable(_) => self.disable(),
+            Command::UserAdd(add) => self.add_user(add),
+            Command::UserDelete(delete) => self.delete_user(&delete.name),
+            Command::UserChangePassword(change) => self.change_password(change),
+            Command::UserGrantRole(grant) => self.grant_role(&grant.user, &grant.role),
+            Command::UserRevokeRole(revoke) => self.revoke_role(&revoke.user, &revoke.role),
+            Command::RoleAdd(add) => self.add_role(&add.name),
+            Command::RoleDelete(delete) => self.delete_role(&delete.name),
+            Command::RoleGrantPermission(grant) => self.grant_permission(grant),
+            Command::RoleAddPermission(grant) => self.add_permission(grant),
+            Command::RoleRevokePermission(revoke) => self.revoke_permission(revoke),
+            _ => Ok(None),
+        }
+    }
+
     /// Enables auth. Requires a root user, who can disable it again.
     pub(crate) fn enable(&self) -> RuleResult {
         if self.is_enabled() {
@@ -146,6 +166,12 @@ impl AuthView {
             (Some(granted), Some(permission)) => grants::plan(granted, permission),
             _ => GrantPlan::Replace,
         }
+    }
+
+    /// Whether etcd's arbitrary order of a large role decides if this grant adds or replaces.
+    pub fn is_grant_ambiguous(&self, grant: &RoleGrantPermission) -> bool {
+        let both = self.permissions_of(&grant.name).zip(grant.permission.as_ref());
+        both.is_some_and(|(granted, new)| grants::is_ambiguous(granted, new))
     }
 
     fn grant_with(

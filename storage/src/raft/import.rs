@@ -83,6 +83,24 @@ impl Import {
         entries: impl Iterator<Item = Result<(LogPosition, Option<EncodedProposal>), E>>,
         sink: Arc<dyn ResultSink>,
     ) -> Result<OpenedStore, E> {
+        let payload = |command: Option<EncodedProposal>| Payload {
+            command: command.map(Command::from),
+            membership: None,
+        };
+        let entries = entries.map(|entry| entry.map(|(at, command)| (at, payload(command))));
+        self.finish_with_payloads(end, entries, sink)
+    }
+
+    /// Like [`Self::finish`], for a log that may change the membership.
+    ///
+    /// # Errors
+    /// The same.
+    pub fn finish_with_payloads<E: From<StorageError>>(
+        self,
+        end: ImportEnd,
+        entries: impl Iterator<Item = Result<(LogPosition, Payload), E>>,
+        sink: Arc<dyn ResultSink>,
+    ) -> Result<OpenedStore, E> {
         let Self { engine, state, options } = self;
         let received = *state.finish(end.applied, end.image)?;
         wait(|done| engine.switch_behind(received.incoming, end.applied, end.floor, done))?;
@@ -119,13 +137,12 @@ impl Import {
 /// Appends all entries in batches, and returns when they are durable.
 fn append<E: From<StorageError>>(
     engine: &Engine,
-    entries: impl Iterator<Item = Result<(LogPosition, Option<EncodedProposal>), E>>,
+    entries: impl Iterator<Item = Result<(LogPosition, Payload), E>>,
 ) -> Result<(), E> {
     let (mut batch, mut bytes) = (Vec::new(), 0);
     for entry in entries {
-        let (position, command) = entry?;
-        let body =
-            encode_payload(&Payload { command: command.map(Command::from), membership: None });
+        let (position, payload) = entry?;
+        let body = encode_payload(&payload);
         bytes += body.len();
         batch.push(LogEntry { position, body });
         if bytes >= APPEND_BATCH_BYTES {

@@ -6,6 +6,7 @@
 //! | `round` | etcd -> rusd -> etcd -> rusd by snapshot files |
 //! | `bumped` | restores with a revision bump |
 //! | `takeover` | rusd starts on the data dir of a stopped, killed or restored etcd |
+//! | `tail` | the entries of its log that a takeover translates |
 //! | `rolling` | three members are replaced one at a time, as under kubeadm, and rolled back |
 //! | `markers` | what start scripts and a real etcd find in a rusd data dir |
 //! | `load` | clients that write, watch and keep leases alive while servers are replaced |
@@ -29,5 +30,6 @@ pub mod load;
 mod markers;
 mod rolling;
 mod round;
+mod tail;
 mod takeover;
 mod upgrade;

@@ -1,18 +1,12 @@
-//! Reads from etcd's WAL what its database lacks: the member's identity, its durable vote and
-//! commit index, and the unapplied entries.
+//! Relates etcd's WAL to its database: the applied position, and the members there.
 
 use super::requests::RequestError;
-use super::rules::ApplyRules;
-use crate::contents::{Contents, MemberJson};
-use crate::import::Entry;
+use crate::contents::Contents;
 use prost::Message;
 use rusd_etcdfiles::wal::{ConfChange, ConfChangeKind, EntryKind, Log, WalError};
 use rusd_storage::LogPosition;
-use rusd_storage::command::{EncodedProposal, MemberRecord};
-use std::collections::BTreeSet;
-
-/// Bytes of applied log retained for lagging followers. Those further behind get a snapshot.
-const RETAINED_LOG_BYTES: u64 = 32 << 20;
+use rusd_storage::command::MemberRecord;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// Why the WAL and the database can't be imported together.
 #[derive(Debug, thiserror::Error)]
@@ -30,15 +24,17 @@ pub enum LogError {
     #[error("cannot import log entry {index}: {error}")]
     Request { index: u64, error: RequestError },
     #[error(
-        "log entry {0} is an unapplied membership change; start this etcd once more, and stop \
-         it with SIGTERM"
+        "log entry {index} is {what}, so only etcd can apply it. Start etcd here until it has \
+         caught up, and stop it with SIGTERM. If a quorum runs rusd already, move this data dir \
+         aside and replace the member"
     )]
-    MembersChange(u64),
+    Undecided { index: u64, what: &'static str },
     #[error(
-        "membership differs between the database and the log, a bug of early etcd 3.5 releases. \
-         Save a snapshot, and restore it with `rusd snapshot restore`"
+        "etcd's database lists the members {database:x?}, but its Raft log has {log:x?}, or other \
+         roles. Restores by etcd 3.4 and early 3.5 leave such lists. Save a snapshot, and \
+         restore it with `rusd restore --members`"
     )]
-    MembersDiffer,
+    MembersDiffer { database: Vec<u64>, log: Vec<u64> },
 }
 
 /// Returns the database's applied position. The database's `term` is 0 before 3.5.
@@ -86,80 +82,9 @@ pub fn is_restored(log: &Log, applied: LogPosition, members: usize) -> bool {
     applied == end && end.index == members as u64 && log.indexes().end <= end.index + 1
 }
 
-/// Returns the last position known to be committed. The commit index on disk lags behind what the
-/// member has acknowledged. If this member is the only voter (`is_only_voter`), it is the quorum,
-/// so all that it has written is committed.
-pub fn committed(
-    log: &Log,
-    applied: LogPosition,
-    is_only_voter: bool,
-) -> Result<LogPosition, LogError> {
-    let last = log.indexes().end.saturating_sub(1);
-    let index = if is_only_voter { last } else { log.state().commit.min(last) };
-    match term_of(log, index)? {
-        Some(term) if index > applied.index => Ok(LogPosition { term, index }),
-        _ => Ok(applied),
-    }
-}
-
 /// Returns the number of unapplied entries.
 pub fn unapplied_count(log: &Log, applied: LogPosition) -> i64 {
     i64::try_from(log.indexes().end.saturating_sub(applied.index + 1)).unwrap_or(i64::MAX)
-}
-
-/// Returns the tail of the applied log, for lagging followers: the position before it, and the
-/// entries. It starts after the last membership change or other entry that can't be converted.
-pub fn kept(
-    log: &Log,
-    applied: LogPosition,
-    rules: ApplyRules,
-) -> Result<(LogPosition, Vec<Entry>), LogError> {
-    let (mut floor, mut kept) = (applied, Vec::new());
-    if !log.indexes().contains(&applied.index) {
-        return Ok((floor, kept));
-    }
-    let first = log.within(applied.index, RETAINED_LOG_BYTES);
-    for entry in log.entries(first).take((applied.index + 1 - first) as usize) {
-        let entry = entry?;
-        let at = LogPosition { term: entry.term, index: entry.index };
-        match command(entry, &mut rules.for_the_past()) {
-            Ok(command) if floor != applied => kept.push((at, command)),
-            _ => {
-                kept.clear();
-                floor = at;
-            }
-        }
-    }
-    Ok((floor, kept))
-}
-
-/// Returns the unapplied entries as commands, including those not known to be committed: the next
-/// election decides on them, as after a restart of etcd.
-pub fn entries(
-    log: &Log,
-    applied: LogPosition,
-    mut rules: ApplyRules,
-) -> Result<impl Iterator<Item = Result<Entry, LogError>> + use<'_>, LogError> {
-    let (from, indexes) = (applied.index + 1, log.indexes());
-    if indexes.start > from && !indexes.is_empty() {
-        return Err(LogError::Missing { from, to: indexes.start - 1 });
-    }
-    Ok(log.entries(from).map(move |entry| {
-        let entry = entry?;
-        let at = LogPosition { term: entry.term, index: entry.index };
-        Ok((at, command(entry, &mut rules)?))
-    }))
-}
-
-fn command(
-    entry: rusd_etcdfiles::wal::Entry,
-    rules: &mut ApplyRules,
-) -> Result<Option<EncodedProposal>, LogError> {
-    let index = entry.index;
-    if entry.kind != EntryKind::Normal as i32 {
-        return Err(LogError::MembersChange(index));
-    }
-    rules.convert(entry.data).map_err(|error| LogError::Request { index, error })
 }
 
 /// Corrects the database's members by the membership replayed from the log. etcd 3.5.1 to 3.5.19
@@ -174,9 +99,10 @@ pub fn reconcile_members(log: &Log, contents: &mut Contents) -> Result<(), LogEr
         return Ok(());
     }
     let initial = initial.unwrap_or_default();
+    let voters = initial.voters.iter().map(|id| (*id, false));
     let mut membership = LogMembership {
-        voters: initial.voters.into_iter().collect(),
-        learners: initial.learners.into_iter().collect(),
+        is_learner: voters.chain(initial.learners.iter().map(|id| (*id, true))).collect(),
+        promoted: initial.voters.into_iter().collect(),
     };
     for entry in log.entries(log.snapshot().index + 1) {
         let entry = entry?;
@@ -186,63 +112,62 @@ pub fn reconcile_members(log: &Log, contents: &mut Contents) -> Result<(), LogEr
         if entry.kind == EntryKind::ConfChange as i32 {
             let undecodable =
                 |_| LogError::Request { index: entry.index, error: RequestError::Undecodable };
-            membership.change(
-                &ConfChange::decode(entry.data).map_err(undecodable)?,
-                &contents.image.members,
-            );
+            let change = ConfChange::decode(entry.data).map_err(undecodable)?;
+            membership.change(&change, entry.term, &contents.image.members);
         }
     }
+    let logged = membership.is_learner;
     for member in &mut contents.image.members {
-        member.is_learner &= !membership.voters.contains(&member.id);
+        member.is_learner &= logged.get(&member.id) != Some(&false);
     }
-    let ids = |learners: bool| {
-        contents
-            .image
-            .members
-            .iter()
-            .filter(move |member| member.is_learner == learners)
-            .map(|member| member.id)
-    };
-    match membership.voters.into_iter().eq(ids(false).collect::<BTreeSet<_>>())
-        && membership.learners.into_iter().eq(ids(true).collect::<BTreeSet<_>>())
-    {
-        true => Ok(()),
-        false => Err(LogError::MembersDiffer),
+    let stored: BTreeMap<_, _> =
+        contents.image.members.iter().map(|member| (member.id, member.is_learner)).collect();
+    if stored == logged {
+        return Ok(());
     }
+    Err(LogError::MembersDiffer {
+        database: stored.into_keys().collect(),
+        log: logged.into_keys().collect(),
+    })
 }
 
 struct LogMembership {
-    voters: BTreeSet<u64>,
-    learners: BTreeSet<u64>,
+    is_learner: BTreeMap<u64, bool>,
+    /// Voters whatever the database says.
+    promoted: BTreeSet<u64>,
 }
 
 impl LogMembership {
-    fn change(&mut self, change: &ConfChange, now: &[MemberRecord]) {
+    /// etcd also logs the changes that it rejects at apply, partly by flags that may have changed
+    /// since. So the members that it has `now` decide: any other was rejected, or removed later.
+    fn change(&mut self, change: &ConfChange, term: u64, now: &[MemberRecord]) {
+        /// The initial members are added in this term, and never rejected.
+        const BOOTSTRAP_TERM: u64 = 1;
+        let id = change.member;
+        let context: serde_json::Value =
+            serde_json::from_slice(&change.context).unwrap_or_default();
+        let is_member = self.is_learner.contains_key(&id);
         match change.kind() {
-            ConfChangeKind::RemoveNode => {
-                self.voters.remove(&change.member);
-                self.learners.remove(&change.member);
+            ConfChangeKind::RemoveNode => _ = self.is_learner.remove(&id),
+            ConfChangeKind::UpdateNode => {}
+            _ if context["isPromote"] == true => {
+                if is_member {
+                    self.is_learner.insert(id, false);
+                    self.promoted.insert(id);
+                }
             }
-            ConfChangeKind::AddNode if !was_rejected(change, now) => {
-                self.learners.remove(&change.member);
-                self.voters.insert(change.member);
+            kind => {
+                let is_learner = kind == ConfChangeKind::AddLearner;
+                // Requests for one URL within a second have the same ID.
+                let fits = |stored: &MemberRecord| {
+                    !is_member || (stored.is_learner == is_learner && !self.promoted.contains(&id))
+                };
+                if term == BOOTSTRAP_TERM
+                    || now.iter().any(|stored| stored.id == id && fits(stored))
+                {
+                    self.is_learner.insert(id, is_learner);
+                }
             }
-            ConfChangeKind::AddLearner if !was_rejected(change, now) => {
-                self.learners.insert(change.member);
-            }
-            _ => {}
         }
     }
-}
-
-/// Whether etcd rejected this change at apply time: a member with a duplicate peer URL is in the
-/// log, but was never added.
-fn was_rejected(change: &ConfChange, now: &[MemberRecord]) -> bool {
-    let Ok(MemberJson { peer_urls, .. }) = serde_json::from_slice(&change.context) else {
-        return false;
-    };
-    let is_taken = |member: &MemberRecord| {
-        member.id != change.member && member.peer_urls.iter().any(|url| peer_urls.contains(url))
-    };
-    !now.iter().any(|member| member.id == change.member) && now.iter().any(is_taken)
 }

@@ -16,28 +16,34 @@
 //! | `DATA/member`, etcd's | `DATA/member.etcd`, untouched: rename it back to return to etcd |
 //! | `DATA/member.new`, built here | `DATA/member`, renamed while the store is open |
 
+mod disputes;
 mod failed_start;
 pub mod follow;
+mod interpreter;
 mod log;
+mod members;
+mod prior;
 pub(crate) mod requests;
-mod rules;
+mod tail;
 
-use super::contents::{self, Contents, ContentsError};
+use super::contents::{self, ContentsError};
 use super::fingerprint;
-use super::import::{self, AddError, Entry, NullSink};
+use super::import::{self, AddError, NullSink};
 use super::to_etcd::{self, StartRefusal};
+use interpreter::Interpreter;
 pub use log::LogError;
-use rules::ApplyRules;
+use prior::Projection;
+use rusd_config::Config;
 use rusd_config::text::os_error_text;
 use rusd_etcdfiles::bolt::read::{Database, Lock, ReadError};
 use rusd_etcdfiles::wal::{self, Log, WalError};
 use rusd_identity::{self as identity, IdentityError, InitialMember, StoredIdentity};
-use rusd_storage::cluster::Origin;
+use rusd_storage::StorageError;
+use rusd_storage::cluster::{Cluster, Origin};
 use rusd_storage::command::state::Image;
 use rusd_storage::engine::sync_directory;
 use rusd_storage::error::advice;
 use rusd_storage::raft::{self, Import, ImportEnd, OpenedStore, ResultSink};
-use rusd_storage::{LogPosition, StorageError};
 use std::fs::TryLockError;
 use std::io;
 use std::path::{Path, PathBuf};
@@ -52,6 +58,8 @@ pub struct TakeOver {
     pub wal_dir: Option<PathBuf>,
     /// Minimum lease TTL in seconds.
     pub ttl_min_secs: i64,
+    /// `--max-learners`.
+    pub max_learners: usize,
 }
 
 /// Why a takeover failed. etcd's data is unchanged.
@@ -157,16 +165,27 @@ pub struct PreparedTakeover {
     pub revision: i64,
     import: Import,
     end: ImportEnd,
-    kept: Vec<Entry>,
-    log: Log,
-    applied: LogPosition,
-    rules: ApplyRules,
+    entries: tail::Entries,
     takeover: TakeOver,
     /// Keeps etcd from starting on this data meanwhile.
     _lock: Database,
 }
 
 impl TakeOver {
+    /// For a member with etcd's flags.
+    pub fn new(config: &Config) -> Self {
+        Self {
+            data_dir: config.data_dir.clone(),
+            wal_dir: config.wal_dir.clone(),
+            ttl_min_secs: config.lease_ttl_min_secs(),
+            max_learners: config.max_learners,
+        }
+    }
+
+    fn interpreter(&self) -> Interpreter {
+        Interpreter::for_takeover(self.ttl_min_secs, self.max_learners)
+    }
+
     fn member(&self) -> PathBuf {
         self.data_dir.join("member")
     }
@@ -316,7 +335,7 @@ impl TakeOver {
         let Ok(log) = Log::open(&self.wal()) else { return Ok(()) };
         let skipped = log::skip_bootstrap_entries(&log, &mut contents);
         match skipped.and_then(|()| log::reconcile_members(&log, &mut contents)) {
-            Err(error @ LogError::MembersDiffer) => Err(error.into()),
+            Err(error @ LogError::MembersDiffer { .. }) => Err(error.into()),
             _ => Ok(()),
         }
     }
@@ -341,7 +360,7 @@ impl TakeOver {
         let mut contents = contents::read(&newest)?;
         log::skip_bootstrap_entries(&log, &mut contents)?;
         log::reconcile_members(&log, &mut contents)?;
-        let (stored, applied) = (stored(&log, &contents)?, log::applied(&log, &contents)?);
+        let applied = log::applied(&log, &contents)?;
         // Each unapplied entry may need a revision, and acknowledged writes must not be rejected
         // here.
         if !contents::has_revisions_left(&newest, log::unapplied_count(&log, applied))? {
@@ -356,16 +375,12 @@ impl TakeOver {
             )?,
             false => Origin::IMPORTED,
         };
-        let voters: Vec<u64> = contents
-            .image
-            .members
-            .iter()
-            .filter(|member| !member.is_learner)
-            .map(|member| member.id)
-            .collect();
-        let committed = log::committed(&log, applied, voters == [stored.member_id])?;
-        let rules = ApplyRules::new(&contents, revision, self.ttl_min_secs);
-        let (floor, kept) = log::kept(&log, applied, rules)?;
+        let mut state = Projection::new(&contents.image, Some(newest));
+        let (committed, unapplied) =
+            tail::unapplied(&log, applied, self.interpreter(), &mut state)?;
+        let (stored, voters) = (stored(&log, &state.cluster)?, state.voters());
+        let (floor, mut entries) = tail::kept(&log, applied, self.interpreter(), &contents.image)?;
+        entries.extend(unapplied);
         let (at, hard_state) = (import::position(applied), log.state());
         let end = ImportEnd {
             image: Image { origin: origin.number(), ..import::with_membership(contents.image, at) },
@@ -381,10 +396,7 @@ impl TakeOver {
             revision,
             import,
             end,
-            kept,
-            log,
-            applied,
-            rules,
+            entries,
             takeover: self.clone(),
             _lock: database,
         })
@@ -395,18 +407,12 @@ impl PreparedTakeover {
     /// Makes everything durable, moves etcd's data aside, and puts the open store in its place.
     ///
     /// # Errors
-    /// A log entry can't be imported, or the disk fails. The next start then retries, or continues
-    /// if the staged data is complete.
+    /// The disk fails. The next start then retries, or continues if the staged data is complete.
     pub fn open(self, sink: Arc<dyn ResultSink>) -> Result<OpenedStore, TakeOverError> {
-        let Self {
-            stored, revision, import, end, kept, log, applied, rules, takeover, _lock, ..
-        } = self;
-        let entries = kept.into_iter().map(Ok).chain(log::entries(&log, applied, rules)?);
-        let entries = entries.map(|entry| match entry {
-            Ok((at, command)) => Ok((import::position(at), command)),
-            Err(error) => Err(TakeOverError::from(error)),
-        });
-        let opened = import.finish(end, entries, sink)?;
+        let Self { stored, revision, import, end, entries, takeover, _lock, .. } = self;
+        let entries = entries.into_iter().map(|(at, payload)| Ok((import::position(at), payload)));
+        let opened = import.finish_with_payloads::<StorageError>(end, entries, sink)?;
+        identity::bootstrap::record_wal_dir(&takeover.staging_dir(), takeover.wal_dir.as_deref());
         identity::save(&takeover.staging_dir(), &stored)?;
         let (member, aside) = (takeover.member(), free_name(&takeover.data_dir));
         rename(&member, &aside)?;
@@ -436,15 +442,15 @@ fn newest(member: &Path, database: &Database, log: &Log) -> Result<Database, Tak
 
 /// Builds the member's identity. The ids come from the log, because after a membership change the
 /// cluster id can't be derived from the members.
-fn stored(log: &Log, contents: &Contents) -> Result<StoredIdentity, TakeOverError> {
-    let (owner, image) = (log.owner(), &contents.image);
-    if image.removed_members.contains(&owner.member) {
+fn stored(log: &Log, cluster: &Cluster) -> Result<StoredIdentity, TakeOverError> {
+    let owner = log.owner();
+    if cluster.is_removed(owner.member) {
         return Err(TakeOverError::Removed);
     }
-    if !image.members.iter().any(|member| member.id == owner.member) {
+    if !cluster.records().any(|member| member.id == owner.member) {
         return Err(TakeOverError::Unknown(owner.member));
     }
-    let known = image.members.iter().map(|member| InitialMember {
+    let known = cluster.records().map(|member| InitialMember {
         id: member.id,
         name: member.name.clone(),
         peer_urls: member.peer_urls.clone(),
@@ -495,8 +501,12 @@ mod tests {
     #[test]
     fn staged_data_becomes_the_member_only_if_there_is_none() {
         let directory = tempfile::tempdir().expect("a directory");
-        let takeover =
-            TakeOver { data_dir: directory.path().to_owned(), wal_dir: None, ttl_min_secs: 0 };
+        let takeover = TakeOver {
+            data_dir: directory.path().to_owned(),
+            wal_dir: None,
+            ttl_min_secs: 0,
+            max_learners: 1,
+        };
         let (member, new) = (takeover.member(), takeover.staging_dir());
         let make = |path: &Path| {
             let cluster = [("a".to_owned(), vec!["http://a:1".to_owned()])];

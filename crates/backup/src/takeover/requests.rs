@@ -30,15 +30,7 @@ pub enum RequestError {
     Refused(ValidationError),
     #[error(transparent)]
     Unfit(#[from] InvalidProposal),
-    #[error(
-        "rusd would apply it differently than this etcd; start the etcd once more, and stop it \
-         with SIGTERM, so that nothing is left to apply"
-    )]
-    ApplyDiffers,
-    #[error(
-        "it holds a plaintext password, as logged by etcd 3.4; start this etcd once more, and \
-         stop it with SIGTERM, so that nothing is left to apply"
-    )]
+    #[error("it holds a plaintext password, as logged by etcd 3.4")]
     PlainPassword,
     #[error("it writes {0:?} with the unsupported etcd v2 API")]
     V2Api(String),
@@ -114,16 +106,6 @@ pub(crate) const HEADER: u32 = 100;
 /// The field of a request of the v2 API.
 const V2: u32 = 2;
 const LENGTH_DELIMITED: u64 = 2;
-
-/// Converts an entry's data to the equivalent proposal; `None` for a no-op.
-pub fn proposal(data: Bytes, ttl_min_secs: i64) -> Result<Option<Proposal>, RequestError> {
-    if data.is_empty() {
-        // A leader's first entry is empty.
-        return Ok(None);
-    }
-    let (header, number, data) = split(data)?;
-    Ok(request(number, data, ttl_min_secs)?.map(|command| header.propose(command)))
-}
 
 impl Header {
     /// Attributes a command to this user.
@@ -367,7 +349,10 @@ mod tests {
     }
 
     fn decoded(data: Bytes) -> Result<Option<Proposal>, String> {
-        proposal(data, TTL_MIN).map_err(|error| error.to_string())
+        let decode = |(header, number, data): (Header, _, _)| {
+            Ok(request(number, data, TTL_MIN)?.map(|command| header.propose(command)))
+        };
+        split(data).and_then(decode).map_err(|error| error.to_string())
     }
 
     #[test]
@@ -421,7 +406,6 @@ mod tests {
 
     #[test]
     fn reads_are_no_ops_and_unknown_requests_are_rejected() {
-        assert_eq!(decoded(Bytes::new()), Ok(None));
         assert_eq!(decoded(entry(3, &etcd::RangeRequest::default())), Ok(None));
         assert_eq!(decoded(entry(10, &etcd::AlarmRequest::default())), Ok(None));
         assert!(decoded(Bytes::from_static(&[0x08, 1, 0x60, 1])).is_err(), "a numeric request");

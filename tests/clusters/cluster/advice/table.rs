@@ -51,15 +51,11 @@ const FOLLOWED: &[(&str, &str)] = &[
         "clusters/cluster/advice/mod.rs an_etcd_without_its_database_is_restored",
     ),
     (
-        "start this etcd once more",
+        "so only etcd can apply it",
         "clusters/cluster/advice/mod.rs an_etcd_that_was_killed_is_started_once_more",
     ),
     (
-        "start the etcd once more",
-        "clusters/cluster/advice/mod.rs an_etcd_that_was_killed_is_started_once_more",
-    ),
-    (
-        "Save a snapshot, and restore it with `rusd snapshot restore`",
+        "Save a snapshot, and restore it with `rusd restore --members`",
         "beside_etcd/etcd_files/round.rs data_go_there_and_back_unchanged",
     ),
     (

@@ -1,10 +1,18 @@
-//! Whatever etcd's log holds, the canary either refuses the entry or can apply it.
+//! Whatever etcd's log holds, the canary either refuses the entry or can apply it. A takeover's
+//! projection follows the same state.
 
 use super::*;
-use crate::takeover::requests::{Attributes, ClusterVersion, Downgrade, HEADER, MemberAttributes};
+use crate::takeover::interpreter::{AUTHENTICATE, Login, ROLE_ADD, USER_ADD};
+use crate::takeover::prior::Projection;
+use crate::takeover::requests::{
+    Attributes, ClusterVersion, Downgrade, HEADER, Header, MemberAttributes,
+};
 use etcd::request_op::Request;
 use prost::encoding::message;
-use rusd_config::Flags;
+use rusd_api::etcdserverpb as etcd;
+use rusd_config::{Config, Flags};
+use rusd_etcdfiles::wal::ConfChange;
+use rusd_storage::command::{self, state::Image};
 use rusd_testkit::store::Member;
 
 /// A new store follows, because an alarm or authentication makes one reject most entries.
@@ -73,7 +81,7 @@ fn fuzz_etcd_log_entries() {
     let mut interpreter = Interpreter::new(&config, 1, Vec::new());
     let open = || {
         let directory = tempfile::tempdir().expect("a directory");
-        (Member::open(directory.path()), directory)
+        (Member::open(directory.path()), directory, Projection::new(&Image::default(), None))
     };
     let mut store = open();
     rusd_testkit::mutate::fuzz(&seeds(), 20_000, |input| {
@@ -83,9 +91,22 @@ fn fuzz_etcd_log_entries() {
         let member = &mut store.0;
         let translated = interpreter.translate(&member.opened.state, input.to_vec().into());
         let Ok(Some(proposal)) = translated else { return false };
-        dispute(&member.opened.state, &proposal);
+        dispute(&*member.opened.state, &proposal);
+        store.2.apply(&proposal);
         let identity = (proposal.user.as_str(), proposal.auth_revision);
         // It panics on an error that would stop the member.
-        runtime.block_on(member.apply_as(identity, proposal.command.expect("a command"))).is_ok()
+        let result =
+            runtime.block_on(member.apply_as(identity, proposal.command.expect("a command")));
+        assert_eq!(summary(&store.2), summary(&*member.opened.state));
+        result.is_ok()
     });
+}
+
+fn summary(state: &impl PriorState) -> String {
+    let auth = state.auth();
+    let roles: Vec<_> = auth.roles().collect();
+    format!(
+        "{:?}",
+        (auth.is_enabled(), auth.revision(), roles, state.version(), state.lacks_space())
+    )
 }

@@ -1,17 +1,16 @@
 //! Translates membership changes. etcd also logs those that it rejects at apply. The state machine
 //! has the same checks, except for the limit on learners, which is a flag of each etcd member.
 
+use super::prior::PriorState;
 use crate::contents::MemberJson;
 use crate::takeover::requests::RequestError;
-use rusd_config::names::major_minor;
 use rusd_etcdfiles::wal::{ConfChange, ConfChangeKind};
-use rusd_storage::apply::State;
 use rusd_storage::command::change_member::Change;
 use rusd_storage::command::proposal::Command;
 use rusd_storage::command::{ChangeMember, MemberRecord, PublishMember};
 
 pub struct MemberRules {
-    member_id: u64,
+    canary: Option<u64>,
     /// Members that etcd is known to have accepted.
     known: Vec<u64>,
     max_learners: usize,
@@ -20,14 +19,14 @@ pub struct MemberRules {
 }
 
 impl MemberRules {
-    pub fn new(member_id: u64, known: Vec<u64>, max_learners: usize) -> Self {
-        Self { member_id, known, max_learners, refused: None }
+    pub fn new(canary: Option<u64>, known: Vec<u64>, max_learners: usize) -> Self {
+        Self { canary, known, max_learners, refused: None }
     }
 
     /// `None` if there is no room for a learner.
     pub fn change(
         &mut self,
-        state: &State,
+        state: &impl PriorState,
         change: &ConfChange,
     ) -> Result<Option<Command>, RequestError> {
         let kind = ConfChangeKind::try_from(change.kind).map_err(|_| RequestError::Undecodable)?;
@@ -56,15 +55,18 @@ impl MemberRules {
         Ok(Some(command(Change::Add(record))))
     }
 
-    fn has_room_for(&self, state: &State, learner: u64) -> bool {
-        let members = state.members();
+    fn has_room_for(&self, state: &impl PriorState, learner: u64) -> bool {
+        let mut has_joined = self.canary.is_none();
+        let mut learners = 0;
+        state.all_members(|member| {
+            has_joined |= Some(member.id) == self.canary;
+            learners += usize::from(member.is_learner);
+            true
+        });
         // The limit may have been raised for the canary, and 3.5 has no flag.
-        let has_flag = members.iter().any(|member| member.id == self.member_id)
-            && major_minor(&state.cluster_version()) >= Some((3, 6));
-        let limit = if has_flag { self.max_learners } else { 1 };
-        learner == self.member_id
-            || self.known.contains(&learner)
-            || members.iter().filter(|member| member.is_learner).count() < limit
+        let limit =
+            if has_joined && state.version() >= Some((3, 6)) { self.max_learners } else { 1 };
+        Some(learner) == self.canary || self.known.contains(&learner) || learners < limit
     }
 
     /// A refused learner that publishes its name proves that etcd has a higher limit.
