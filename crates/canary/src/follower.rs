@@ -23,8 +23,6 @@ use tokio::sync::mpsc;
 
 /// The context of a vote that the leader itself has asked for.
 const LEADER_TRANSFER: &[u8] = b"CampaignTransfer";
-/// Each snapshot makes the leader read and send its whole database, so that must not go on.
-const MAX_SNAPSHOTS_IN_A_ROW: u32 = 5;
 
 /// The reply, if there is one. There is none once openraft has stopped, which ends the member.
 type Outcome = Result<Option<Reply>, CanaryError>;
@@ -32,7 +30,6 @@ type Outcome = Result<Option<Reply>, CanaryError>;
 pub async fn run(canary: &Canary, mut inbox: mpsc::Receiver<Inbound>) -> Result<(), CanaryError> {
     let server = &*canary.server;
     let mut batch = Vec::new();
-    let mut snapshots = 0;
     while inbox.recv_many(&mut batch, MAX_INBOX_MESSAGES).await > 0 {
         let mut messages = Vec::new();
         let mut permits = Vec::new();
@@ -42,11 +39,7 @@ pub async fn run(canary: &Canary, mut inbox: mpsc::Receiver<Inbound>) -> Result<
                     messages.push(message);
                     permits.push(permit);
                 }
-                Inbound::Snapshot(..) if snapshots == MAX_SNAPSHOTS_IN_A_ROW => {
-                    return Err(CanaryError::SnapshotLoop(snapshots));
-                }
                 Inbound::Snapshot(message, file) => {
-                    snapshots += 1;
                     if let Some(reply) = snapshot(server, &message, file).await? {
                         canary.outbox.reply(&message, reply);
                     }
@@ -62,7 +55,7 @@ pub async fn run(canary: &Canary, mut inbox: mpsc::Receiver<Inbound>) -> Result<
                 _ => None,
             };
             if matches!(reply, Some(Reply::Appended)) {
-                snapshots = 0;
+                canary.transfers.lock().appended()?;
             }
             if let Some(reply) = reply {
                 canary.outbox.reply(&message, reply);

@@ -14,10 +14,12 @@ mod leases;
 mod monitor;
 mod outbound;
 mod routes;
+mod transfers;
 mod wire;
 
 use bytes::Bytes;
 use outbound::{Outbox, Request};
+use parking_lot::Mutex;
 use rand::Rng;
 use rusd_identity::canary::{CanaryRefusal, RESTART_ADVICE, tested_version};
 use rusd_server::{Server, verdict};
@@ -25,6 +27,7 @@ use rusd_storage::cluster::IMPORTS_BEGIN;
 use std::path::PathBuf;
 use std::sync::Arc;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, broadcast, mpsc, watch};
+use transfers::Transfers;
 use wire::{Kind, MAX_MESSAGE_BYTES, Message, WireError};
 
 /// Messages that may wait for the disk. etcd has at most 512 appends in flight.
@@ -57,11 +60,16 @@ pub enum CanaryError {
     )]
     DiskFull(PathBuf),
     #[error(
-        "the canary cannot catch up: etcd has compacted its log during each of {0} snapshot \
-         imports. Start it when etcd has fewer writes, or raise etcd's --snapshot-catchup-entries \
+        "the canary cannot catch up: it has needed {0} snapshots in a short time. Start it when \
+         etcd has fewer writes, or raise etcd's --snapshot-catchup-entries \
          (--experimental-snapshot-catchup-entries in 3.5)"
     )]
     SnapshotLoop(u32),
+    #[error(
+        "the canary stays down to protect etcd's leader, which has sent it the database \
+         repeatedly. Fix the cause in its earlier log, and then move the file {} aside", .0.display()
+    )]
+    Halted(PathBuf),
 }
 
 impl CanaryError {
@@ -80,6 +88,7 @@ pub struct Canary {
     lease_queries: Semaphore,
     /// The right to use the snapshot file.
     snapshot_slot: Arc<Semaphore>,
+    transfers: Mutex<Transfers>,
     /// The context and result of each ReadIndex response.
     read_indexes: broadcast::Sender<([u8; 16], u64)>,
     failure: watch::Sender<Option<CanaryError>>,
@@ -108,7 +117,10 @@ impl Canary {
     /// Also returns the task that follows etcd. It must be cancelled when consensus stops.
     pub fn new(server: Arc<Server>) -> (Arc<Self>, impl Future<Output = ()> + Send + 'static) {
         let (inbox, messages) = mpsc::channel(MAX_INBOX_MESSAGES);
+        let mut transfers = Transfers::new(&server.engine.directory());
+        let refusal = transfers.start().err();
         let canary = Arc::new(Self {
+            transfers: Mutex::new(transfers),
             outbox: Outbox::new(server.identity.member_id),
             server,
             inbox,
@@ -117,11 +129,16 @@ impl Canary {
             lease_queries: Semaphore::new(MAX_LEASE_QUERIES),
             snapshot_slot: Arc::new(Semaphore::new(1)),
             read_indexes: broadcast::Sender::new(MAX_READ_INDEXES),
-            failure: watch::Sender::new(None),
+            failure: watch::Sender::new(refusal),
         });
         tracing::info!(
             "following etcd as a canary: --advertise-client-urls is not published, so that no \
              client discovers it, and elections, compaction and alarms are left to etcd"
+        );
+        tracing::warn!(
+            "two effects on etcd cannot be prevented: its compaction hash check counts the canary, \
+             so a CORRUPT alarm may name member 0 instead of the damaged one; and k3s and RKE2 \
+             promote every learner, so never run a canary there"
         );
         // A crash may have left one.
         drop(canary.snapshot_file());

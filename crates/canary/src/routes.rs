@@ -77,12 +77,22 @@ async fn receive_message(canary: &Canary, body: Body) -> Result<Page, WireError>
 
 /// Saves the database and responds before importing it, because the leader does not compact its
 /// log during the request.
-async fn receive_snapshot(canary: &Canary, body: Body) -> Result<Page, WireError> {
+async fn receive_snapshot(canary: &Arc<Canary>, body: Body) -> Result<Page, WireError> {
     let Some(file) = canary.snapshot_file() else { return Ok(Page::Unavailable) };
     let mut body = BodyReader::new(body, BODY_TIMEOUT);
     let message = wire::decode(body.frame().await?)?;
     if message.kind() != Kind::Snapshot || !canary.accepts(&message) {
         return Ok(Page::Malformed);
+    }
+    if canary.failure.borrow().is_some() {
+        return Ok(Page::Unavailable);
+    }
+    let counting = canary.clone();
+    let counted = tokio::task::spawn_blocking(move || counting.transfers.lock().begin());
+    let counted = tokio::time::timeout(BODY_TIMEOUT, counted).await.map_err(CanaryError::snapshot);
+    if let Err(error) = counted.and_then(|joined| joined.map_err(CanaryError::snapshot)?) {
+        canary.fail(error);
+        return Ok(Page::Unavailable);
     }
     tracing::info!(index = message.index, "receiving a snapshot from etcd");
     match save(canary, &mut body, &file.path).await {

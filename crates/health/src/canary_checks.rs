@@ -35,6 +35,10 @@ pub fn findings(context: &CheckContext<'_>) -> Vec<Finding> {
                  the cause."
             );
             found.push(finding("canary_unverified", text, context.log_of(member)));
+        } else if canary.hash_matches == 0 {
+            let text =
+                format!("Canary {name} is unverified: it has not compared a hash with etcd yet.");
+            found.push(finding("canary_unverified", text, context.log_of(member)));
         }
         let members = context.cluster.members.iter();
         for etcd in members.filter(|etcd| canary.diverged_members.contains(&etcd.id)) {

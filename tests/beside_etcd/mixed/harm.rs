@@ -20,6 +20,7 @@ for_each_version!(
     never_raises_the_term,
     raises_no_alarm_without_space,
     a_stuck_import_does_not_hold_the_leaders_snapshot,
+    restarts_cause_no_endless_transfers,
     frees_the_learner_slot_when_removed,
     votes_but_never_campaigns_when_promoted,
 );
@@ -217,6 +218,35 @@ async fn a_stuck_import_does_not_hold_the_leaders_snapshot(etcd: Etcd) {
     trial.start_canary().await;
     trial.caught_up().await;
     trial.assert_unharmed().await;
+}
+
+/// The canary is killed during each import, as for lack of memory.
+async fn restarts_cause_no_endless_transfers(etcd: Etcd) {
+    let mut trial = Trial::with_short_log(etcd, 1);
+    trial.start_etcd().await;
+    trial.purge_log().await;
+    let shim = Shim::new(&trial.cluster.root().join("faults")).expect("a C compiler");
+    let canary = &mut trial.cluster.members[trial.canary];
+    let counts = canary.data_dir.join("member/CANARY_TRANSFERS");
+    canary.environment = shim.environment(&canary.data_dir.join("member/db-2"));
+    shim.stall();
+    trial.add_learner().await;
+    for _ in 0..2 {
+        trial.cluster.start(trial.canary);
+        trial.wait_log("receiving a snapshot").await;
+        trial.cluster.kill(trial.canary);
+    }
+    shim.heal();
+    for _ in 0..3 {
+        trial.cluster.start(trial.canary);
+        assert!(!trial.cluster.wait_ready_or_exit(trial.canary).await);
+        trial.assert_exits(1, "stays down").await;
+    }
+    assert!(trial.cluster.log(0).matches(r#""sent database snapshot""#).count() <= 2);
+    std::fs::rename(counts, trial.cluster.root().join("aside")).expect("moved");
+    trial.start_canary().await;
+    trial.wait_log("CORRUPT alarm may name member 0").await;
+    trial.caught_up().await;
 }
 
 async fn frees_the_learner_slot_when_removed(etcd: Etcd) {

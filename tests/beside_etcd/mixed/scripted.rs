@@ -182,6 +182,10 @@ async fn a_canary_keeps_the_rules_of_raft() {
     }
     script.trial.assert_exits(1, "cannot catch up").await;
     script.trial.cluster.start(script.trial.canary);
+    script.trial.assert_exits(1, "stays down").await;
+    let data_dir = &script.trial.cluster.members[script.trial.canary].data_dir;
+    std::fs::remove_file(data_dir.join("member/CANARY_TRANSFERS")).expect("the counts");
+    script.trial.cluster.start(script.trial.canary);
     assert!(script.accepts(3, put(12, (11, next), b'd')).await);
 
     // A leader lacks what is committed.

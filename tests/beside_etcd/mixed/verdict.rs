@@ -16,6 +16,7 @@ use tonic::Code;
 for_each_version!(core: a_mismatch_stops_the_canary, status_gives_the_verdict_and_its_remedy);
 for_each_version!(long: an_unknown_entry_stops_the_canary, compactions_cause_no_mismatch);
 for_each_version!(long: a_diverged_etcd_is_named_and_the_canary_serves);
+for_each_version!(long: no_comparison_is_no_verdict);
 
 const VALUE: &[u8] = b"a value that is easy to find";
 
@@ -199,4 +200,21 @@ async fn status_gives_the_verdict_and_its_remedy(etcd: Etcd) {
     .await;
     wait_findings(&trial, 0, &[]).await;
     trial.assert_unharmed().await;
+}
+
+/// The canary spares the leader, so it gets no hash while the only follower is down.
+/// It is promoted so that the leader keeps a quorum.
+async fn no_comparison_is_no_verdict(etcd: Etcd) {
+    let mut trial = Trial::prepare(etcd, 2, &[]);
+    trial.start_etcd().await;
+    trial.add_learner().await;
+    trial.start_canary().await;
+    retry("promoted", || promote(&trial.cluster, 0, trial.id)).await;
+    trial.wait_log("canary was promoted").await;
+    let follower = 1 - trial.cluster.wait_leader().await;
+    trial.cluster.kill(trial.canary);
+    trial.cluster.kill(follower);
+    trial.start_canary().await;
+    let status = rusd_at(&trial.cluster, trial.canary, &["status"]);
+    assert!(status.stdout.contains("is unverified"), "{status:?}");
 }
