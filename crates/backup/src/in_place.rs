@@ -99,6 +99,7 @@ impl Restore {
             &self.flags(),
             &self.token,
             &source.contents()?.image,
+            matches!(&source, Source::File(database) if database.is_from_etcd()),
             local_revision,
         )?;
         // Discard the leftovers of an interrupted restore.

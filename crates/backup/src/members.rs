@@ -5,6 +5,7 @@
 //! | situation | members |
 //! |---|---|
 //! | the operator gives a list | that list |
+//! | etcd wrote the backup, and `--initial-cluster` has other URLs | refused, unless all moved |
 //! | the backup lists this host's peer URLs | the backup's |
 //! | `--initial-cluster` has the backup's names, all at new URLs | `--initial-cluster` |
 //! | otherwise, or if this host's newer data lack one of them | refused, with the lists |
@@ -61,6 +62,14 @@ pub enum MembersError {
     )]
     Changed { evidence: &'static str, current: Cluster, saved: Cluster },
     #[error(
+        "this snapshot of etcd lists other members than --initial-cluster, and etcd's snapshots may \
+         list former members. Repeat the command on all hosts, including those that are done, with \
+         the same list.\nIn --initial-cluster:\n  --members={}\nIn the snapshot:\n  --members={}",
+        shell_quote(cluster_text(.listed)),
+        shell_quote(cluster_text(.saved))
+    )]
+    Unconfirmed { listed: Cluster, saved: Cluster },
+    #[error(
         "this host has no --initial-cluster-token, but the cluster seems to have been bootstrapped \
          with one. Set that of the first hosts, or {DEFAULT_TOKEN} if they have none"
     )]
@@ -81,6 +90,7 @@ impl MemberChoice {
         flags: &InitialClusterFlags<'_>,
         token: &str,
         backup: &Image,
+        is_from_etcd: bool,
         local_revision: Ordering,
     ) -> Result<StoredIdentity, MembersError> {
         let mut cluster = if self.is_given {
@@ -89,6 +99,16 @@ impl MemberChoice {
         } else {
             self.choose(flags, backup, local_revision)?
         };
+        let is_listed = || {
+            cluster.len() == flags.cluster.len()
+                && flags.cluster.iter().all(|(_, urls)| position(&cluster, urls).is_some())
+        };
+        if is_from_etcd && !is_listed() {
+            return Err(MembersError::Unconfirmed {
+                listed: flags.cluster.to_vec(),
+                saved: cluster,
+            });
+        }
         if cluster.len() > 1 && self.is_forced {
             return Err(MembersError::Forced);
         }
@@ -208,7 +228,7 @@ mod tests {
         let (name, advertised) = &cluster[0];
         let flags = InitialClusterFlags { name, advertised, cluster: &cluster };
         let backup = Image { members, ..Image::default() };
-        let stored = choice.identity(&flags, DEFAULT_TOKEN, &backup, local_revision)?;
+        let stored = choice.identity(&flags, DEFAULT_TOKEN, &backup, false, local_revision)?;
         assert_eq!(stored.member_id, member_id(advertised, DEFAULT_TOKEN, None));
         Ok(cluster_text(&stored.initial_cluster()))
     }

@@ -15,7 +15,11 @@ pub const DIGEST_BYTES: usize = 32;
 /// Verifies a snapshot file's digest. Returns whether it has one: a database copied from a data
 /// directory does not.
 pub fn check_digest(path: &Path) -> Result<bool, ReadError> {
-    let mut file = File::open(path)?;
+    check_file_digest(&File::open(path)?)
+}
+
+/// Like [`check_digest`], for an open file that is positioned at its start.
+pub fn check_file_digest(mut file: &File) -> Result<bool, ReadError> {
     let length = file.metadata()?.len();
     // Page sizes are multiples of 512 bytes, so this remainder cannot be part of a page.
     if length % 512 != DIGEST_BYTES as u64 {

@@ -20,6 +20,6 @@ mod tree;
 mod walk;
 pub mod write;
 
-pub use digest::{DIGEST_BYTES, DigestWriter, check_digest};
+pub use digest::{DIGEST_BYTES, DigestWriter, check_digest, check_file_digest};
 pub use scan::scan;
 pub use walk::Records;

@@ -30,12 +30,17 @@ pub enum Lock {
 pub struct Database {
     source: Arc<PageSource>,
     root: u64,
+    transaction: u64,
 }
 
 impl Database {
     /// Opens a snapshot file or the `member/snap/db` of a stopped etcd.
     pub fn open(path: &Path, lock: Lock) -> Result<Self, ReadError> {
-        let file = File::open(path)?;
+        Self::from_file(File::open(path)?, lock)
+    }
+
+    /// Like [`Self::open`], for a file that may have no name.
+    pub fn from_file(file: File, lock: Lock) -> Result<Self, ReadError> {
         acquire_lock(&file, lock)?;
         let length = file.metadata()?.len();
         let meta = newest_meta(&file)?;
@@ -45,7 +50,12 @@ impl Database {
             return Err(ReadError::Short { expected, found: length });
         }
         let source = PageSource { file, page_bytes, pages: meta.high_water };
-        Ok(Self { source: Arc::new(source), root: meta.root })
+        Ok(Self { source: Arc::new(source), root: meta.root, transaction: meta.transaction })
+    }
+
+    /// Whether etcd has written it. rusd writes a file in one transaction, whose ID is 2.
+    pub fn is_from_etcd(&self) -> bool {
+        self.transaction > 2
     }
 
     /// Returns the names of all buckets.
