@@ -23,7 +23,7 @@ use super::startup_progress::StartupProgress;
 use super::tls_setup::TlsSetup;
 use super::{BootError, Owner, force_new_cluster, tasks};
 use crate::access::{Access, Tokens};
-use crate::backup::takeover::PreparedTakeover;
+use crate::backup::takeover::{PreparedTakeover, TakeOver};
 use crate::config::Config;
 use crate::grpc::response_budget::ResponseBudget;
 use crate::grpc::{Api, Budgets};
@@ -249,6 +249,7 @@ async fn open(
     // Nothing was acknowledged since startup, so the process may exit in the middle, as if killed.
     let opened = stop.run_until_cancelled(opening).await.ok_or(BootError::Stopped)?;
     let mut opened = opened.map_err(|error| BootError::Threads(std::io::Error::other(error)))??;
+    raft::run_blocking(|| TakeOver::new(config).finish_wal_dir(&stored));
     if config.force_new_cluster {
         force_new_cluster::force(config, dialer, &stored, &mut opened).await?;
     }

@@ -3,7 +3,7 @@
 //!
 //! ```text
 //! etcd runs    its snapshots are imported, the first in full, later ones incrementally;
-//!              no port is bound yet
+//!              all that could fail later is checked (`preflight`); no port is bound yet
 //! etcd exits   its database lock is free: the remaining keys, the metadata and the log are
 //!              read, which takes moments
 //! afterwards   bind the ports, open the store (it is already in memory), serve
@@ -15,20 +15,15 @@
 
 use super::BootError;
 use super::assemble::store_options;
-use crate::backup::takeover::{PreparedTakeover, StagedKeys, TakeOver, TakeOverError};
-use crate::config::{Config, Login, SideTls};
-use rusd_client::{
-    ClientInner, EndpointConnector, NoEndpoints, Options, Responses, RpcError, User, WhenDown,
-    method, pb, urls_of,
-};
-use rusd_etcdfiles::bolt::check_digest;
-use rusd_etcdfiles::bolt::read::{Database, Lock, ReadError};
+use super::preflight::source::SnapshotSource;
+use super::preflight::{CheckError, peers, try_lock};
+use crate::access::Tokens;
+use crate::backup::takeover::{PreparedTakeover, StagedKeys, Survey, TakeOver, TakeOverError};
+use crate::config::Config;
+use rusd_etcdfiles::bolt::read::Database;
 use rusd_transport::Dialer;
-use rusd_transport::tls::{Allowed, Connector, Settings};
-use std::io::{BufWriter, Write};
-use std::path::{Path, PathBuf};
-use std::sync::Arc;
 use std::time::{Duration, Instant};
+use tokio::time::{sleep, timeout};
 
 /// Interval between attempts to take the lock.
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
@@ -36,164 +31,142 @@ const POLL_INTERVAL: Duration = Duration::from_millis(5);
 /// minutes old, and once a compaction passes the imported revision, everything has to be read
 /// again.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(4 * 60);
-/// Delay after a failed snapshot.
-const RETRY_DELAY: Duration = Duration::from_secs(30);
-/// Timeout of a login. It exceeds the client's connect timeout, after which the next URL is tried.
-const LOGIN_TIMEOUT: Duration = Duration::from_secs(30);
-/// Maximum gRPC message size: etcd sends 32 KiB at a time, other releases perhaps more.
-const MAX_MESSAGE_BYTES: usize = 16 << 20;
+/// How often etcd is asked whether that has happened.
+const COMPACTION_POLL_INTERVAL: Duration = Duration::from_millis(500);
+/// The delay after a failed attempt. It doubles up to `MAX_RETRY_DELAY`.
+const MIN_RETRY_DELAY: Duration = Duration::from_secs(1);
+const MAX_RETRY_DELAY: Duration = Duration::from_secs(30);
 
-/// The location of etcd's data, from the flags.
-pub fn takeover(config: &Config) -> TakeOver {
-    TakeOver::new(config)
-}
-
-/// The snapshot of the running etcd.
-fn snapshot(config: &Config) -> PathBuf {
-    config.data_dir.join("member.snapshot")
-}
-
-/// Removes the snapshot file left by a process that was killed while it waited for etcd to exit.
+/// Removes the snapshot file that an earlier release left if it was killed beside etcd.
 pub fn clean_up(config: &Config) {
     // Usually there is none.
-    let _ = std::fs::remove_file(snapshot(config));
+    let _ = std::fs::remove_file(config.data_dir.join("member.snapshot"));
 }
 
 /// Waits for etcd to exit, if there is one, and returns all that is needed to replace it.
-pub fn wait(config: &Config) -> Result<Option<PreparedTakeover>, BootError> {
-    let place = takeover(config);
+pub fn wait(config: &Config, dialer: &Dialer) -> Result<Option<PreparedTakeover>, BootError> {
+    let place = &TakeOver::new(config);
     place.begin()?;
     if !place.holds_etcd() {
         return Ok(None);
     }
-    let source = SnapshotSource::new(config);
-    let (mut base, mut due) = (place.base(store_options(config)), Instant::now());
-    let database = loop {
-        match place.lock() {
-            Ok(database) => break database,
-            Err(ReadError::LockedByEtcd | ReadError::LockedByReader) => {}
-            Err(error) => return Err(TakeOverError::from(error).into()),
+    Tokens::new(&config.auth_token, config.auth_token_ttl)?;
+    place.check_directories()?;
+    clean_up(config);
+    let (source, mut base) = (SnapshotSource::new(config), place.base(store_options(config)));
+    base.clear()?;
+    let mut standby = Standby { config, dialer, place, source, base, was_ready: false };
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .build()
+        .map_err(BootError::Threads)?;
+    let exited = runtime.block_on(async {
+        tokio::select! {
+            biased;
+            locked = wait_for_lock(place) => Ok(locked?),
+            // etcd's exit may be what made a check fail.
+            error = standby.run() => try_lock(place)?.ok_or(BootError::Preflight(error)),
         }
-        if Instant::now() < due {
-            std::thread::sleep(POLL_INTERVAL);
-            continue;
-        }
-        match source.catch_up(&place, &mut base) {
-            Ok(revision) => {
-                tracing::info!(
-                    revision,
-                    "takeover ready: prepared to go on in the place of the etcd on this data \
-                     dir: stop it now, and don't start it again"
-                );
-                due = Instant::now() + REFRESH_INTERVAL;
-            }
-            Err(SourceError::TakeOver(error @ TakeOverError::Log(_))) => return Err(error.into()),
-            Err(error) => {
-                tracing::warn!(%error, "failed to import a snapshot of the running etcd; all its data will be read \
-                     after it exits, which takes longer");
-                due = Instant::now() + RETRY_DELAY;
-            }
-        }
-    };
+    });
+    // A pending name lookup must not add to the downtime.
+    runtime.shutdown_background();
+    // The next start removes any leftover.
+    let database = exited.inspect_err(|_| _ = standby.base.clear())?;
+    if !standby.was_ready {
+        tracing::warn!("etcd has exited before the checks were complete");
+    }
     tracing::info!("etcd has exited; taking over");
-    Ok(Some(place.ready(base, database)?))
+    Ok(Some(place.ready(standby.base, database)?))
 }
 
-/// Why taking a snapshot failed.
-#[derive(Debug, thiserror::Error)]
-enum SourceError {
-    #[error("{}", .0.reason())]
-    Refused(#[from] RpcError),
-    #[error(transparent)]
-    NoUrl(#[from] NoEndpoints),
-    #[error("can't be written: {0}")]
-    Io(#[from] std::io::Error),
-    #[error(transparent)]
-    Read(#[from] ReadError),
-    #[error("the snapshot ended early")]
-    Truncated,
-    #[error(transparent)]
-    TakeOver(#[from] TakeOverError),
-}
-
-/// A client of the running etcd. This member has the same flags, so it knows the URLs and TLS
-/// settings.
-struct SnapshotSource {
-    urls: Vec<String>,
-    clients: Settings,
-    user: Option<Login>,
-    file: PathBuf,
-}
-
-impl SnapshotSource {
-    fn new(config: &Config) -> Self {
-        let SideTls { settings, .. } = &config.security.clients;
-        let listened = config
-            .listen_client_urls
-            .iter()
-            .map(|url| url.as_str().trim_end_matches('/').to_owned());
-        Self {
-            // Advertised URLs may lead to other members, so they come last.
-            urls: listened.chain(config.advertise_client_urls.iter().cloned()).collect(),
-            // The allow list for clients doesn't apply to etcd's own certificate.
-            clients: Settings { allowed: Allowed::All, ..settings.clone() },
-            user: config.take_over_user.clone(),
-            file: snapshot(config),
+async fn wait_for_lock(place: &TakeOver) -> Result<Database, TakeOverError> {
+    loop {
+        if let Some(database) = try_lock(place)? {
+            return Ok(database);
         }
+        sleep(POLL_INTERVAL).await;
     }
+}
 
-    /// Takes a snapshot and imports what is new in it.
-    fn catch_up(&self, place: &TakeOver, base: &mut StagedKeys) -> Result<i64, SourceError> {
-        let result = self.save().and_then(|()| match check_digest(&self.file)? {
-            true => {
-                let database = Database::open(&self.file, Lock::Shared)?;
-                place.check_running(&database)?;
-                Ok(base.catch_up(&database)?)
-            }
-            false => Err(SourceError::Truncated),
-        });
-        // It may not exist.
-        let _ = std::fs::remove_file(&self.file);
-        result
-    }
+/// The work beside the running etcd.
+struct Standby<'a> {
+    config: &'a Config,
+    dialer: &'a Dialer,
+    place: &'a TakeOver,
+    source: SnapshotSource,
+    base: StagedKeys,
+    /// From then on any etcd may stop at any moment. So this process must stay, and the other
+    /// members can no longer be compared.
+    was_ready: bool,
+}
 
-    fn save(&self) -> Result<(), SourceError> {
-        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-        runtime.block_on(self.receive(&self.file))
-    }
-
-    async fn receive(&self, path: &Path) -> Result<(), SourceError> {
-        let mut parts = self.open().await?;
-        let mut file = BufWriter::new(std::fs::File::create(path)?);
-        while let Some(part) = parts.message().await? {
-            file.write_all(&part.blob)?;
-        }
-        Ok(file.flush()?)
-    }
-
-    /// Requests a snapshot at the first URL that connects. There are no retries: etcd may just have
-    /// exited, and they would add to the downtime.
-    async fn open(&self) -> Result<Responses<pb::SnapshotResponse>, SourceError> {
-        let connector =
-            Connector::new(&self.clients).ok().filter(|_| self.clients != Settings::default());
-        let dialer =
-            connector.map_or_else(Dialer::default, |connector| Dialer::new(Arc::new(connector)));
-        let user = self.user.clone().map(|Login { name, password }| User::Password(name, password));
-        let mut last = SourceError::NoUrl(NoEndpoints);
-        for url in self.urls.chunks(1) {
-            let client = ClientInner::new(Options {
-                user: user.clone().unwrap_or_default(),
-                dial_timeout: LOGIN_TIMEOUT,
-                max_message_bytes: (MAX_MESSAGE_BYTES, MAX_MESSAGE_BYTES),
-                when_down: WhenDown::Fail,
-                ..Options::new(urls_of(url, false), EndpointConnector::new(dialer.clone()))
-            })?;
-            let request = futures::stream::iter([pb::SnapshotRequest {}]);
-            match client.stream(method::SNAPSHOT, request, false, None).await {
-                Err(failure) if failure.connect_error.is_some() => last = failure.into(),
-                opened => return Ok(opened?),
+impl Standby<'_> {
+    /// Keeps the copy current. Returns only to refuse the takeover.
+    async fn run(&mut self) -> CheckError {
+        let mut delay = MIN_RETRY_DELAY;
+        loop {
+            match self.round().await {
+                Ok(()) => delay = MIN_RETRY_DELAY,
+                Err(error) if error.is_final() && !self.was_ready => return error,
+                Err(error) => back_off(&error, &mut delay).await,
             }
         }
-        Err(last)
     }
+
+    /// Checks and copies, and returns when the next copy is due.
+    async fn round(&mut self) -> Result<(), CheckError> {
+        let began = Instant::now();
+        let snapshot = self.source.fetch(self.place).await?;
+        let transfer = began.elapsed();
+        let survey = self.place.survey_running(&snapshot, self.base.resume_from(&snapshot)?)?;
+        self.place.check_room(&survey)?;
+        let revision = self.base.catch_up(&snapshot)?.max(survey.compact_revision);
+        drop(snapshot);
+        if !self.was_ready {
+            self.check_peers(&survey).await?;
+        }
+        self.was_ready = true;
+        tracing::info!(
+            revision,
+            "takeover ready: prepared to go on in the place of the etcd on this data dir: stop it \
+             now, and don't start it again"
+        );
+        let outdated = async {
+            // However often etcd compacts, it sends snapshots for less than half of the time.
+            sleep(transfer).await;
+            while !self.source.has_compacted(revision).await {
+                sleep(COMPACTION_POLL_INTERVAL).await;
+            }
+        };
+        if timeout(REFRESH_INTERVAL, outdated).await.is_ok() {
+            tracing::info!(
+                revision,
+                "takeover not ready: etcd has compacted beyond the copy; copying again"
+            );
+            self.base.clear()?;
+        }
+        Ok(())
+    }
+
+    /// Waits for members that are down, without further snapshots.
+    async fn check_peers(&self, survey: &Survey) -> Result<(), CheckError> {
+        let mut delay = MIN_RETRY_DELAY;
+        loop {
+            match peers::check(self.config, self.dialer, survey).await {
+                Err(error @ (CheckError::Unseen { .. } | CheckError::Incomparable)) => {
+                    back_off(&error, &mut delay).await
+                }
+                checked => {
+                    return checked
+                        .map(|passed| tracing::info!(passed, "checked the other members"));
+                }
+            }
+        }
+    }
+}
+
+async fn back_off(error: &CheckError, delay: &mut Duration) {
+    tracing::warn!(%error, "takeover not ready: keep etcd running while it has a quorum; retrying");
+    sleep(*delay).await;
+    *delay = (*delay * 2).min(MAX_RETRY_DELAY);
 }

@@ -24,6 +24,7 @@ mod lock_wait;
 mod new_cluster;
 pub mod notify;
 mod ports;
+mod preflight;
 mod process;
 mod rejoin;
 mod results;
@@ -36,7 +37,7 @@ mod tls_setup;
 
 use crate::access::TokensError;
 use crate::backup::continuous::{Archive, ArchiveError};
-use crate::backup::takeover::{PreparedTakeover, TakeOverError};
+use crate::backup::takeover::{PreparedTakeover, TakeOver, TakeOverError};
 use crate::config::Config;
 use crate::grpc::Api;
 use crate::identity::bootstrap::{self, BootstrapError};
@@ -52,6 +53,7 @@ pub use assemble::start_consensus;
 use assemble::{InitialState, StoreSource, assemble};
 use listeners::Listeners;
 pub use ports::{PortError, Ports};
+pub use preflight::{CheckError, check_takeover};
 pub use process::{run, run_with, stop_signal};
 pub use results::ResultDispatcher;
 use rusd_canary::{Canary, CanaryError};
@@ -94,6 +96,8 @@ pub enum BootError {
     Tokens(#[from] TokensError),
     #[error(transparent)]
     TakeOver(#[from] TakeOverError),
+    #[error("takeover refused, keep etcd running: {0}")]
+    Preflight(CheckError),
     #[error(transparent)]
     Bootstrap(#[from] BootstrapError),
     #[error(transparent)]
@@ -376,14 +380,14 @@ async fn take_over(
     }
     live_takeover::clean_up(config);
     let panicked = |error| BootError::Threads(std::io::Error::other(error));
-    let place = live_takeover::takeover(config);
+    let place = TakeOver::new(config);
     let prepared =
         tokio::task::spawn_blocking(move || place.prepare()).await.map_err(panicked)??;
     let Some(prepared) = prepared else { return Ok(()) };
     if !config.force_new_cluster {
         takeover_quorum::wait(&prepared.stored, &prepared.voters, dialer, peer, progress).await?;
     }
-    let place = live_takeover::takeover(config);
+    let place = TakeOver::new(config);
     Ok(tokio::task::spawn_blocking(move || place.commit(prepared)).await.map_err(panicked)??)
 }
 

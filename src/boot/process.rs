@@ -29,7 +29,8 @@ pub fn run_with(config: Config, on_ready: impl FnOnce(&Config)) -> Result<(), Bo
         tracing::warn!(%error, "--memory-mlock: failed to lock the memory; it may be swapped to disk");
     }
     let secured = prepare(&config)?;
-    let ready = if config.take_over { live_takeover::wait(&config)? } else { None };
+    let ready =
+        if config.take_over { live_takeover::wait(&config, &secured.dialer)? } else { None };
     if config.socket_reuse_port {
         lock_wait::wait(&config);
     }

@@ -3,6 +3,7 @@
 //! runs rusd. Waiting members recognize each other by their response to `GET /members`.
 
 use super::BootError;
+use super::preflight::{CheckError, http2};
 use super::startup_progress::StartupProgress;
 use crate::config::KeepAlive;
 use crate::http::serve::{self, ConnKind, PingPolicy, ServeOptions};
@@ -104,11 +105,20 @@ async fn wait_until_running<P: Copy, F: Future<Output = bool>>(
     std::future::pending().await
 }
 
-/// Whether a rusd of this cluster responds at the member's URLs.
+/// Whether a rusd of this cluster responds at the member's URLs, also in HTTP/2.
 async fn runs_rusd(dialer: &Dialer, member: &InitialMember, cluster_id: u64) -> bool {
-    remote::first(dialer, &member.peer_urls, REQUEST_TIMEOUT)
-        .await
-        .is_some_and(|remote| remote.protocol.is_some() && remote.cluster_id == cluster_id)
+    let found = remote::first(dialer, &member.peer_urls, REQUEST_TIMEOUT).await;
+    if !found.is_some_and(|remote| remote.protocol.is_some() && remote.cluster_id == cluster_id) {
+        return false;
+    }
+    for url in &member.peer_urls {
+        match http2::passes(dialer, url, true).await {
+            Ok(true) => return true,
+            Ok(false) => tracing::warn!("{}", CheckError::NoHttp2(url.clone())),
+            Err(error) => tracing::info!(url, %error, "a peer does not respond in HTTP/2"),
+        }
+    }
+    false
 }
 
 /// Other paths get 503, because etcd takes a 404 from its former leader for an expired lease.

@@ -41,7 +41,7 @@ Commands:
   Inspect  status, top, doctor, history, diff, version
   Operate  add, replace, limit, gateway, grpc-proxy
   Recover  undo, snapshot, backup, restore, utl
-  Install  bundle, certs, completion, to-etcd
+  Install  bundle, certs, completion, check-takeover, to-etcd
 
 Common flags:
   --name NAME                   Name of this member [default]

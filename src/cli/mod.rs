@@ -18,6 +18,7 @@ mod backup;
 mod banner;
 mod bundle;
 mod certs;
+mod check_takeover;
 mod completion;
 mod ctl;
 mod dev;
@@ -60,6 +61,7 @@ const SUBCOMMANDS: &[Subcommand] = &[
     (dev::command, dev::run),
     (ctl::command, ctl::run),
     (doctor::command, doctor::run),
+    (check_takeover::command, check_takeover::run),
     (snapshot::command, snapshot::run),
     (utl::command, utl::run),
     (backup::command, backup::run),

@@ -94,7 +94,7 @@ fn boot_kind(error: &BootError) -> ErrorKind {
         E::Storage(StorageError::NoThread { .. }) | E::Threads(_) | E::Signals(_) => {
             ErrorKind::System
         }
-        E::Storage(_) | E::TakeOver(_) | E::Inconsistent(_) => ErrorKind::Storage,
+        E::Storage(_) | E::TakeOver(_) | E::Preflight(_) | E::Inconsistent(_) => ErrorKind::Storage,
         E::Bootstrap(error) => bootstrap_kind(error),
         E::Removed => ErrorKind::Removed,
         E::Canary(CanaryError::DiskFull(_) | CanaryError::Snapshot(_)) => ErrorKind::Storage,

@@ -95,6 +95,7 @@ fn etcds_files_are_read_without_knowing_who_reads_them() {
                 "crates/backup/src/",
                 "crates/canary/src/",
                 "src/boot/live_takeover.rs",
+                "src/boot/preflight/",
                 "crates/frontend/src/grpc/snapshot.rs"
             ]
         ),

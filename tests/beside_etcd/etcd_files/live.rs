@@ -9,15 +9,19 @@ use rusd_testkit::cluster::Cluster;
 use rusd_testkit::process::Process;
 use rusd_testkit::rusd;
 
-const PREPARED: &str = "takeover ready: prepared to go on in the place of the etcd on this data dir: stop it now, \
+pub const PREPARED: &str = "takeover ready: prepared to go on in the place of the etcd on this data dir: stop it now, \
      and don't start it again";
 
-/// Starts the rusd of a member beside its etcd, and waits until it is prepared.
-async fn prepared(cluster: &Cluster, member: usize) -> Process {
+/// Starts the rusd of a member beside its etcd.
+pub fn stand_by(cluster: &Cluster, member: usize) -> Process {
     let mut command = std::process::Command::new(rusd());
     // The same flags, and one more.
     command.args(cluster.command(member).get_args()).arg("--rusd-take-over");
-    let mut process = Process::spawn(command, &cluster.root().join(format!("rusd-{member}.log")));
+    Process::spawn(command, &cluster.root().join(format!("rusd-{member}.log")))
+}
+
+async fn prepared(cluster: &Cluster, member: usize) -> Process {
+    let mut process = stand_by(cluster, member);
     process.wait_line(PREPARED).await;
     process
 }

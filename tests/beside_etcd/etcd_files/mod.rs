@@ -11,6 +11,7 @@
 //! | `markers` | what start scripts and a real etcd find in a rusd data dir |
 //! | `load` | clients that write, watch and keep leases alive while servers are replaced |
 //! | `live` | live migration from etcd to rusd under that load |
+//! | `preflight` | the checks before etcd is stopped, and their dry run |
 //! | `upgrade` | rolling upgrades from the last release, and migration to an older etcd |
 //! | `kept` | stores written by earlier releases |
 //! | `damaged` | truncated, corrupt and non-snapshot files |
@@ -28,6 +29,7 @@ mod keys;
 mod live;
 pub mod load;
 mod markers;
+mod preflight;
 mod rolling;
 mod round;
 mod tail;

@@ -2,7 +2,7 @@
 
 use crate::conformance::build::{Op, grant, put, then};
 use crate::etcd_files::dataset::{etcd_cluster, read_contents};
-use rusd::pb::etcdserverpb::{AuthenticateRequest, PutRequest};
+use rusd::pb::etcdserverpb::{AlarmRequest, AuthenticateRequest, PutRequest};
 use rusd_testkit::client::Client;
 use rusd_testkit::cluster::Cluster;
 use rusd_testkit::operator::{add, add_with_retry, members, remove_with_retry};
@@ -104,4 +104,31 @@ async fn accepted_and_rejected_membership_changes() {
         add(cluster, 0, third, false).await.expect_err("the URL is taken");
     }))
     .await;
+}
+
+/// Patch releases disagree on a nested put under NOSPACE.
+#[tokio::test(flavor = "multi_thread")]
+async fn an_entry_with_an_unknown_outcome_is_left_to_etcd() {
+    let mut cluster = etcd_cluster(1, &[]);
+    start(&mut cluster).await;
+    let no_space = AlarmRequest { action: 1, member_id: 1, alarm: 1 };
+    client(&cluster).maintenance.alarm(no_space).await.expect("an alarm");
+    cluster.terminate(0).await;
+    let database = cluster.members[0].data_dir.join("member/snap/db");
+    let before = std::fs::read(&database).expect("a database");
+    start(&mut cluster).await;
+    let nested = then(vec![then(vec![put("k", "v").op()]).op()]);
+    client(&cluster).kv.txn(nested).await.expect_err("no space");
+    cluster.kill(0);
+    std::fs::write(database, before).expect("written");
+    cluster.members[0].binary = rusd();
+    cluster.start(0);
+    assert!(!cluster.wait_ready_or_exit(0).await);
+    assert!(cluster.log(0).contains("only etcd can apply it"), "{}", cluster.log(0));
+    for binary in [tool("etcd"), rusd()] {
+        cluster.members[0].binary = binary;
+        start(&mut cluster).await;
+        assert_eq!(client(&cluster).get("k").await.expect("a read"), None);
+        cluster.terminate(0).await;
+    }
 }

@@ -13,15 +13,17 @@
 //!
 //! | before | after |
 //! |---|---|
-//! | `DATA/member`, etcd's | `DATA/member.etcd`, untouched: rename it back to return to etcd |
+//! | `DATA/member`, etcd's | `DATA/member.etcd`, untouched |
 //! | `DATA/member.new`, built here | `DATA/member`, renamed while the store is open |
 
+mod checks;
 mod disputes;
 mod failed_start;
 pub mod follow;
 mod interpreter;
 mod log;
 mod members;
+mod old_segments;
 mod prior;
 pub(crate) mod requests;
 mod tail;
@@ -30,6 +32,7 @@ use super::contents::{self, ContentsError};
 use super::fingerprint;
 use super::import::{self, AddError, NullSink};
 use super::to_etcd::{self, StartRefusal};
+pub use checks::Survey;
 use interpreter::Interpreter;
 pub use log::LogError;
 use prior::Projection;
@@ -38,12 +41,12 @@ use rusd_config::text::os_error_text;
 use rusd_etcdfiles::bolt::read::{Database, Lock, ReadError};
 use rusd_etcdfiles::wal::{self, Log, WalError};
 use rusd_identity::{self as identity, IdentityError, InitialMember, StoredIdentity};
-use rusd_storage::StorageError;
 use rusd_storage::cluster::{Cluster, Origin};
 use rusd_storage::command::state::Image;
-use rusd_storage::engine::sync_directory;
+use rusd_storage::engine::{format_mib, sync_directory};
 use rusd_storage::error::advice;
 use rusd_storage::raft::{self, Import, ImportEnd, OpenedStore, ResultSink};
+use rusd_storage::{LogPosition, StorageError};
 use std::fs::TryLockError;
 use std::io;
 use std::path::{Path, PathBuf};
@@ -92,6 +95,19 @@ pub enum TakeOverError {
     #[error("missing snapshot: the database ends at entry {database}, and the leader's snapshot \
          that should replace it is not at {}", path.display())]
     NoSnapshot { database: u64, path: PathBuf },
+    #[error(
+        "{} is {what}, which would move aside with etcd's data. Put the plain files there, or \
+         change etcd's flags: --data-dir may be a mount or a link, and so may a --wal-dir outside \
+         `member`", path.display()
+    )]
+    NotPlain { path: PathBuf, what: &'static str },
+    #[error(
+        "not enough disk space: the takeover needs at least {} in {}, and {} are free. Enlarge the \
+         volume, or compact and defragment etcd", format_mib(*needed), path.display(), format_mib(*free)
+    )]
+    NoRoom { path: PathBuf, needed: u64, free: u64 },
+    #[error("the running etcd does not use the WAL in {}; check --wal-dir", .0.display())]
+    UnusedWal(PathBuf),
 }
 
 impl From<ReadError> for TakeOverError {
@@ -131,17 +147,37 @@ impl StagedKeys {
     /// The database is corrupt, or a disk fails. The staged keys are then discarded, since they may
     /// end within a revision.
     pub fn catch_up(&mut self, database: &Database) -> Result<i64, TakeOverError> {
+        self.resume_from(database)?;
         let mut import = match self.import.take() {
-            Some(import) if can_continue_from(database, import.revision())? => import,
-            import => {
-                // Close the import before removing its files.
-                drop(import);
-                discard(&self.directory)?;
-                Import::begin(&self.directory, self.options.clone())?
-            }
+            Some(import) => import,
+            None => Import::begin(&self.directory, self.options.clone())?,
         };
         import::add_records(&mut import, database)?;
         Ok(self.import.insert(import).revision())
+    }
+
+    /// Returns the revision after which `database` continues the staged keys. If it doesn't, they
+    /// are discarded.
+    ///
+    /// # Errors
+    /// The database is corrupt, or a disk fails.
+    pub fn resume_from(&mut self, database: &Database) -> Result<i64, TakeOverError> {
+        match &self.import {
+            Some(import) if can_continue_from(database, import.revision())? => {
+                Ok(import.revision())
+            }
+            _ => self.clear().map(|()| 0),
+        }
+    }
+
+    /// Discards the staged keys, also those of an earlier process.
+    ///
+    /// # Errors
+    /// The disk fails.
+    pub fn clear(&mut self) -> Result<(), TakeOverError> {
+        // Close the import before removing its files.
+        self.import = None;
+        discard(&self.directory)
     }
 }
 
@@ -153,6 +189,17 @@ fn can_continue_from(database: &Database, revision: i64) -> Result<bool, Content
     let last = contents::records_from(database, revision)?.next().transpose()?;
     let is_there = last.is_some_and(|record| record.revision.main == revision);
     Ok(is_there && contents::read(database)?.image.compact_revision <= revision)
+}
+
+/// What a takeover makes of etcd's files, at etcd's positions.
+struct Plan {
+    stored: StoredIdentity,
+    voters: Vec<u64>,
+    image: Image,
+    floor: LogPosition,
+    applied: LogPosition,
+    committed: LogPosition,
+    entries: tail::Entries,
 }
 
 /// A takeover that is ready to be committed.
@@ -325,19 +372,24 @@ impl TakeOver {
         let _ = discard(&self.staging_dir());
     }
 
-    /// Checks the membership in a `snapshot` of the running etcd, so that a takeover that must fail
-    /// does so before etcd is stopped. The WAL is in use, so a failure to read it proves nothing.
-    ///
-    /// # Errors
-    /// The membership can't be taken over.
-    pub fn check_running(&self, snapshot: &Database) -> Result<(), TakeOverError> {
-        let mut contents = contents::read(snapshot)?;
-        let Ok(log) = Log::open(&self.wal()) else { return Ok(()) };
-        let skipped = log::skip_bootstrap_entries(&log, &mut contents);
-        match skipped.and_then(|()| log::reconcile_members(&log, &mut contents)) {
-            Err(error @ LogError::MembersDiffer { .. }) => Err(error.into()),
-            _ => Ok(()),
+    /// Reads all but the keys. Every refusal of the log or the members is here, so that the checks
+    /// beside a running etcd find it too.
+    fn plan(&self, database: &Database, log: &Log) -> Result<Plan, TakeOverError> {
+        let mut contents = contents::read(database)?;
+        log::skip_bootstrap_entries(log, &mut contents)?;
+        log::reconcile_members(log, &mut contents)?;
+        let (applied, image) = (log::applied(log, &contents)?, contents.image);
+        // Each unapplied entry may need a revision, and acknowledged writes must not be rejected
+        // here.
+        if !contents::has_revisions_left(database, log::unapplied_count(log, applied))? {
+            return Err(ContentsError::NoRevisionLeft.into());
         }
+        let mut state = Projection::new(&image, Some(database.clone()));
+        let (committed, unapplied) = tail::unapplied(log, applied, self.interpreter(), &mut state)?;
+        let (stored, voters) = (stored(log, &state.cluster)?, state.voters());
+        let (floor, mut entries) = tail::kept(log, applied, self.interpreter(), &image)?;
+        entries.extend(unapplied);
+        Ok(Plan { stored, voters, image, floor, applied, committed, entries })
     }
 
     /// Starts with no keys. `options` are those of the future store.
@@ -354,36 +406,20 @@ impl TakeOver {
         mut base: StagedKeys,
         database: Database,
     ) -> Result<PreparedTakeover, TakeOverError> {
+        self.check_directories()?;
         let member = self.member();
         let log = Log::open(&self.wal())?;
         let newest = newest(&member, &database, &log)?;
-        let mut contents = contents::read(&newest)?;
-        log::skip_bootstrap_entries(&log, &mut contents)?;
-        log::reconcile_members(&log, &mut contents)?;
-        let applied = log::applied(&log, &contents)?;
-        // Each unapplied entry may need a revision, and acknowledged writes must not be rejected
-        // here.
-        if !contents::has_revisions_left(&newest, log::unapplied_count(&log, applied))? {
-            return Err(ContentsError::NoRevisionLeft.into());
-        }
+        let Plan { stored, voters, image, floor, applied, committed, entries } =
+            self.plan(&newest, &log)?;
         let revision = base.catch_up(&newest)?;
-        let origin = match log::is_restored(&log, applied, contents.image.members.len()) {
-            true => fingerprint::origin(
-                &newest,
-                revision.max(contents.image.compact_revision),
-                &contents.image,
-            )?,
+        let origin = match log::is_restored(&log, applied, image.members.len()) {
+            true => fingerprint::origin(&newest, revision.max(image.compact_revision), &image)?,
             false => Origin::IMPORTED,
         };
-        let mut state = Projection::new(&contents.image, Some(newest));
-        let (committed, unapplied) =
-            tail::unapplied(&log, applied, self.interpreter(), &mut state)?;
-        let (stored, voters) = (stored(&log, &state.cluster)?, state.voters());
-        let (floor, mut entries) = tail::kept(&log, applied, self.interpreter(), &contents.image)?;
-        entries.extend(unapplied);
         let (at, hard_state) = (import::position(applied), log.state());
         let end = ImportEnd {
-            image: Image { origin: origin.number(), ..import::with_membership(contents.image, at) },
+            image: Image { origin: origin.number(), ..import::with_membership(image, at) },
             applied: at,
             floor: import::position(floor),
             vote: (hard_state.term.max(applied.term), hard_state.vote),
@@ -417,10 +453,15 @@ impl PreparedTakeover {
         let (member, aside) = (takeover.member(), free_name(&takeover.data_dir));
         rename(&member, &aside)?;
         takeover.rename_open_store(&opened)?;
+        takeover.set_segments_aside();
         let member_id = format!("{:x}", stored.member_id);
         tracing::info!(member_id, revision, aside = %aside.display(), "took over the data of an etcd; the original is moved aside unchanged");
         Ok(opened)
     }
+}
+
+fn failed(action: &'static str, path: &Path) -> impl FnOnce(io::Error) -> TakeOverError {
+    move |error| TakeOverError::Io { action, path: path.into(), error }
 }
 
 fn database(member: &Path) -> PathBuf {

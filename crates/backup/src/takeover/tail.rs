@@ -3,7 +3,7 @@
 use super::disputes::dispute;
 use super::interpreter::Interpreter;
 use super::log::LogError;
-use super::prior::Projection;
+use super::prior::{PriorState, Projection};
 use super::requests::RequestError;
 use crate::import;
 use rusd_etcdfiles::wal::{EntryKind, Log};
@@ -94,6 +94,27 @@ pub fn kept(
         }
     }
     Ok((floor, kept))
+}
+
+/// Finds a recent request that would be refused if a client repeated it in the applied `state`.
+pub fn recent_obstacle(
+    log: &Log,
+    applied: LogPosition,
+    mut interpreter: Interpreter,
+    state: &Projection,
+) -> Option<(u64, String)> {
+    let recent = log.entries(log.within(applied.index, RETAINED_LOG_BYTES)).map_while(Result::ok);
+    recent.filter(|entry| entry.kind == EntryKind::Normal as i32).find_map(|entry| {
+        let is_current = |proposal: &Proposal| {
+            matches!(proposal.command, Some(Command::Txn(_)))
+                && (!state.auth().is_enabled() || proposal.auth_revision == state.auth().revision())
+        };
+        let cause = match interpreter.translate_entry(state, entry.kind, entry.data) {
+            Ok(proposal) => dispute(state, &proposal.filter(is_current)?)?.to_owned(),
+            Err(error) => error.to_string(),
+        };
+        Some((entry.index, cause))
+    })
 }
 
 /// A rejected membership change becomes a blank entry. So does a login, because tokens don't

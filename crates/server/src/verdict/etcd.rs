@@ -1,4 +1,4 @@
-//! The HTTP pages of etcd's members that a canary reads. None of them changes anything.
+//! The HTTP pages of etcd's members that a canary or a takeover reads. None changes anything.
 
 use crate::Server;
 use bytes::Bytes;
@@ -15,6 +15,7 @@ pub const PAGE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Why a page could not be read.
 #[derive(Debug, thiserror::Error)]
+#[allow(missing_docs)]
 pub enum PageError {
     #[error(transparent)]
     Dial(#[from] std::io::Error),

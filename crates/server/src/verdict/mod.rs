@@ -5,7 +5,7 @@
 //! they are, as evidence, unless it needs a snapshot. It still follows the log and applies members,
 //! users and alarms, so that it can report, notice its removal, and vote if it was promoted.
 
-pub(crate) mod etcd;
+pub mod etcd;
 mod hashes;
 mod usage;
 

@@ -226,50 +226,6 @@ async fn an_etcd_without_its_database_is_restored() {
     healthy(&cluster, &[0]).await;
 }
 
-/// A killed etcd has its last membership change in the WAL, but not yet in its database.
-#[tokio::test(flavor = "multi_thread")]
-async fn an_etcd_that_was_killed_is_started_once_more() {
-    let Some(etcd) = find_tool("etcd") else {
-        return skipped("an etcd's data dir", "tools/bin/etcd is missing");
-    };
-    let mut cluster = Cluster::prepare(1, &[]);
-    cluster.members[0].binary = etcd;
-    cluster.start(0);
-    cluster.wait_ready(0).await;
-    let url = [cluster.members[0].client_url()];
-    assert_eq!(etcdctl(&url, &["put", "kept", "here"]).code, Some(0));
-    cluster.terminate(0).await;
-    // etcd won't commit its backend for an hour.
-    cluster.members[0].flags =
-        vec!["--backend-batch-interval=1h".into(), "--backend-batch-limit=1000000".into()];
-    cluster.start(0);
-    cluster.wait_ready(0).await;
-    let added = etcdctl(
-        &url,
-        &[
-            "member",
-            "add",
-            "x",
-            "--learner",
-            &format!("--peer-urls=http://127.0.0.1:{}", ports::free()),
-        ],
-    );
-    assert_eq!(added.code, Some(0), "{added:?}");
-    cluster.kill(0);
-    let etcd = std::mem::replace(&mut cluster.members[0].binary, rusd());
-    let logged = log_of_failed_start(&mut cluster, 0).await;
-    assert!(logged.contains("start this etcd once more, and stop it with SIGTERM"), "{logged}");
-    cluster.members[0].binary = etcd;
-    cluster.start(0);
-    cluster.wait_ready(0).await;
-    cluster.terminate(0).await;
-    cluster.members[0].binary = rusd();
-    cluster.members[0].flags.clear();
-    cluster.start(0);
-    cluster.wait_ready(0).await;
-    healthy(&cluster, &[0]).await;
-}
-
 #[tokio::test(flavor = "multi_thread")]
 async fn a_needlessly_forced_member_starts_without_the_flag() {
     let mut cluster = Cluster::running(3, &QUICK).await;

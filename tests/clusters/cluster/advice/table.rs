@@ -52,11 +52,11 @@ const FOLLOWED: &[(&str, &str)] = &[
     ),
     (
         "so only etcd can apply it",
-        "clusters/cluster/advice/mod.rs an_etcd_that_was_killed_is_started_once_more",
+        "beside_etcd/etcd_files/tail.rs an_entry_with_an_unknown_outcome_is_left_to_etcd",
     ),
     (
         "Save a snapshot, and restore it with `rusd restore --members`",
-        "beside_etcd/etcd_files/round.rs data_go_there_and_back_unchanged",
+        "beside_etcd/etcd_files/preflight.rs a_restore_asks_if_the_flags_contradict_a_snapshot_of_etcd",
     ),
     (
         "an etcd is running on this database; stop it first",
@@ -226,6 +226,7 @@ const FOLLOWED: &[(&str, &str)] = &[
         "add it again as a learner",
         "beside_etcd/mixed/canary.rs exits_with_damaged_data_and_can_be_replaced",
     ),
+    ("the canary stays down", "beside_etcd/mixed/harm.rs restarts_cause_no_endless_transfers"),
     ("belongs to a canary", "beside_etcd/mixed/canary.rs refuses_to_start_by_mistake"),
     (
         "A canary must be added with --learner",

@@ -1,0 +1,186 @@
+//! Compares this member with the others. It uses their peer ports, which need no login and no
+//! quorum, and which rusd will use too.
+
+use super::{CheckError, http2};
+use crate::backup::takeover::Survey;
+use crate::config::Config;
+use crate::identity::InitialMember;
+use crate::identity::remote::{self, RemoteCluster};
+use crate::server::verdict::etcd::{self, PageError};
+use futures::future::join_all;
+use rusd_transport::Dialer;
+use serde_json::Value;
+use std::time::Duration;
+use tokio::time::{sleep, timeout};
+
+/// For requests that take a member no work.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
+/// Enough for etcd to read its largest database from disk.
+const HASH_TIMEOUT: Duration = Duration::from_secs(120);
+/// A running compaction or a lagging member can spoil a comparison.
+const HASH_ATTEMPTS: usize = 3;
+const HASH_RETRY_DELAY: Duration = Duration::from_secs(1);
+
+/// Returns what was checked.
+pub async fn check(
+    config: &Config,
+    dialer: &Dialer,
+    survey: &Survey,
+) -> Result<String, CheckError> {
+    let own = survey.stored.member_id;
+    let mut members = survey.stored.founders.clone();
+    if members.len() == 1 || config.force_new_cluster {
+        return Ok("the cluster will have no other member".into());
+    }
+    for member in members.iter_mut().filter(|member| member.id == own) {
+        // A host may not reach its own advertised address.
+        let listened = config.listen_peer_urls.iter();
+        member.peer_urls.extend(listened.map(|url| url.as_str().trim_end_matches('/').to_owned()));
+    }
+    let views = join_all(members.iter().map(|member| view(dialer, member))).await;
+    // This comes first: a member that does not respond may have been removed meanwhile.
+    for (member, view) in members.iter().zip(&views) {
+        view.iter().try_for_each(|(_, view)| compare_lists(survey, member, view))?;
+    }
+    let (mut etcds, mut migrated_voters) = (Vec::new(), 0);
+    for (member, view) in members.iter().zip(views) {
+        let (url, view) = view?;
+        let runs_rusd = view.protocol.is_some();
+        if member.id != own
+            && !http2::passes(dialer, url, runs_rusd)
+                .await
+                .map_err(|error| unseen(member, &error))?
+        {
+            return Err(CheckError::NoHttp2(url.clone()));
+        }
+        if runs_rusd {
+            migrated_voters += usize::from(survey.voters.contains(&member.id));
+        } else {
+            etcds.push(InitialMember { peer_urls: vec![url.clone()], ..member.clone() });
+        }
+    }
+    let seen = format!(
+        "{} members have the same list, and no proxy is seen to block HTTP/2",
+        members.len()
+    );
+    if migrated_voters > survey.voters.len() / 2 {
+        // The remaining etcds have no leader, and stay at different revisions.
+        return Ok(format!("{seen}; a quorum runs rusd already"));
+    }
+    let mut compared = compare_hashes(dialer, &etcds).await;
+    for _ in 1..HASH_ATTEMPTS {
+        if compared.is_err() {
+            sleep(HASH_RETRY_DELAY).await;
+            compared = compare_hashes(dialer, &etcds).await;
+        }
+    }
+    Ok(format!("{seen}; {} run etcd, with equal hashes at revision {}", etcds.len(), compared?))
+}
+
+fn label(member: &InitialMember) -> String {
+    let name = if member.name.is_empty() { "unstarted" } else { &member.name };
+    format!("{:x} ({name})", member.id)
+}
+
+fn unseen(member: &InitialMember, cause: &dyn std::fmt::Display) -> CheckError {
+    CheckError::Unseen { member: label(member), cause: cause.to_string() }
+}
+
+/// The first URL at which a member responds, and its member list.
+async fn view<'a>(
+    dialer: &Dialer,
+    member: &'a InitialMember,
+) -> Result<(&'a String, RemoteCluster), CheckError> {
+    let mut cause = None;
+    for url in &member.peer_urls {
+        cause.get_or_insert(match timeout(REQUEST_TIMEOUT, remote::members(dialer, url)).await {
+            Ok(Ok(view)) => return Ok((url, view)),
+            Ok(Err(error)) => format!("{url}: {error}"),
+            Err(_) => format!("{url}: no response in time"),
+        });
+    }
+    Err(unseen(member, &cause.unwrap_or_else(|| "it has no peer URL".into())))
+}
+
+/// etcd 3.5 does not read its members from the database, so that may be wrong unnoticed.
+fn compare_lists(
+    survey: &Survey,
+    member: &InitialMember,
+    view: &RemoteCluster,
+) -> Result<(), CheckError> {
+    let entry = |id: u64, urls: &[String], is_learner| {
+        let mut urls = urls.to_vec();
+        urls.sort();
+        format!("{id:x}={}{}", urls.join(","), if is_learner { " (learner)" } else { "" })
+    };
+    let list = |cluster: u64, mut entries: Vec<String>| {
+        entries.sort();
+        format!("{cluster:x} [{}]", entries.join(", "))
+    };
+    let Survey { stored, voters, .. } = survey;
+    let ours =
+        stored.founders.iter().map(|it| entry(it.id, &it.peer_urls, !voters.contains(&it.id)));
+    let theirs = view.members.iter().map(|it| entry(it.id, &it.peer_urls, it.is_learner));
+    let (ours, theirs) =
+        (list(stored.cluster_id, ours.collect()), list(view.cluster_id, theirs.collect()));
+    // A rusd that waits for a quorum lists no roles, and one that serves may have replaced members.
+    if ours == theirs || (view.protocol.is_some() && view.cluster_id == stored.cluster_id) {
+        return Ok(());
+    }
+    Err(CheckError::MembersDiffer { member: label(member), theirs, ours })
+}
+
+#[derive(Clone, Copy)]
+struct Hash {
+    hash: i64,
+    compact_revision: i64,
+    newest_revision: i64,
+}
+
+/// Returns the revision at which all hashes are equal. It is the newest of any member, so that one
+/// that lacks the last writes does not pass. A hash delays a member, so they are asked in turn.
+async fn compare_hashes(dialer: &Dialer, etcds: &[InitialMember]) -> Result<i64, CheckError> {
+    let mut hashes = Vec::new();
+    for member in etcds {
+        hashes.push(hash(dialer, member, 0).await?);
+    }
+    let newest =
+        *hashes.iter().max_by_key(|it| it.newest_revision).ok_or(CheckError::Incomparable)?;
+    let revision = newest.newest_revision;
+    for (member, found) in etcds.iter().zip(&mut hashes) {
+        if found.newest_revision != revision {
+            *found = hash(dialer, member, revision).await?;
+        }
+        if found.compact_revision != newest.compact_revision {
+            return Err(CheckError::Incomparable);
+        }
+    }
+    if hashes.iter().all(|found| found.hash == newest.hash) {
+        return Ok(revision);
+    }
+    let each = etcds
+        .iter()
+        .zip(hashes)
+        .map(|(member, it)| format!("{} has hash {}", label(member), it.hash));
+    Err(CheckError::HashesDiffer { revision, hashes: each.collect::<Vec<_>>().join(", ") })
+}
+
+/// Revision 0 is the newest.
+async fn hash(dialer: &Dialer, member: &InitialMember, revision: i64) -> Result<Hash, CheckError> {
+    let fetch = || {
+        let body = format!("{{\"revision\":{revision}}}").into();
+        etcd::get(dialer, &member.peer_urls, "/members/hashkv", body, HASH_TIMEOUT)
+    };
+    let mut page = fetch().await;
+    if matches!(&page, Err(PageError::Status(_, text)) if text.contains("future revision")) {
+        sleep(HASH_RETRY_DELAY).await;
+        page = fetch().await;
+    }
+    let page = page.map_err(|error| unseen(member, &format!("no hash: {error}")))?;
+    let page: Value = serde_json::from_slice(&page).unwrap_or_default();
+    let newest_revision =
+        page["header"]["revision"].as_i64().ok_or_else(|| unseen(member, &"malformed hash"))?;
+    // etcd omits zeros.
+    let number = |name: &str| page[name].as_i64().unwrap_or(0);
+    Ok(Hash { hash: number("hash"), compact_revision: number("compact_revision"), newest_revision })
+}
