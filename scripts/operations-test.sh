@@ -314,7 +314,8 @@ restore_to_etcd() {
     has_data a b c
 }
 
-# Makes the running etcd members look like installations of Debian's etcd-server.
+# Makes the running etcd members look like installations of Debian's etcd-server, as before a
+# first migration.
 become_etcd_server() {
     local host
     for host in a b c; do
@@ -332,7 +333,7 @@ become_etcd_server() {
 migrate() {
     local host volume
     # etcd preallocates its write-ahead log, and each step keeps a copy of the data.
-    for volume in "${volumes[@]}"; do mount --options-mode=ignore -o remount,size=1G "$volume"; done
+    for volume in "${volumes[@]}"; do mount --options-mode=ignore -o remount,size=2G "$volume"; done
     run back-to-etcd#with-a-snapshot.1
     admin "ETCDCTL_ENDPOINTS=http://10.0.0.1:2379 etcdctl snapshot save former.db
         /opt/etcd/etcdutl snapshot status former.db -w json"
@@ -341,10 +342,14 @@ migrate() {
 
     login=--user=root:secret convert_to_etcd
     has_data a b c
-    become_etcd_server offline
+    admin "etcdctl put written-by-etcd offline"
+    for host in a b c; do
+        echo ETCD_RUSD_TAKE_OVER_USER=root:secret >>"$WORK/$host/etc/default/rusd"
+    done
     start_canary
     has_data d
     end_canary
+    run migration#check-each-host.1
     run migration#from-etcd-with-downtime.1
     run migration#from-etcd-with-downtime.2
     all_members_run rusd
@@ -352,11 +357,15 @@ migrate() {
 
     restore_to_etcd
     become_etcd_server live
-    for host in a b c; do
-        echo ETCD_RUSD_TAKE_OVER_USER=root:secret >>"$WORK/$host/etc/default/etcd"
-    done
     migrate_live
     has_value written-by-etcd live
+
+    # Once more, with what the first time has left on the hosts.
+    run back-to-etcd#convert-the-members.2 a b c
+    all_members_run etcd
+    admin "etcdctl put written-by-etcd again"
+    migrate_live
+    has_value written-by-etcd again
 }
 
 bootstrap

@@ -33,6 +33,8 @@ end_canary() {
 }
 
 migrate_live() {
+    run migration#check-each-host.1
+    expect 'with equal hashes' 3
     run migration#from-etcd-live.1
     run migration#from-etcd-live.2 a b c
     all_members_run rusd

@@ -40,6 +40,7 @@ start() {
     read -ra command <<<"${line//\$DAEMON_ARGS/$arguments}"
     touch "$run/$unit.log"
     offset=$(wc -c <"$run/$unit.log")
+    echo "$unit:$offset" >"$run/$unit.invocation"
     rm -f "$run/$unit.exit"
     (
         cd "$root"
@@ -73,6 +74,9 @@ unpack() { # unpack PACKAGE DIRECTORY
     ln -sf "$WORK/bin/rusd" "$2/usr/bin/rusd"
 }
 
+# The packaged unit has this alias.
+if [[ ${0##*/} == systemctl && ${!#} == etcd && ! -e $units/etcd.service ]]; then set -- "${@:1:$#-1}" rusd; fi
+
 case "${0##*/} $*" in
     "sudo "*)
         [ "$1 $2" != "-u etcd" ] || shift 2
@@ -84,17 +88,20 @@ case "${0##*/} $*" in
     "scp "*" "[a-d]:) target=${!#} && cp "${@:1:$#-1}" "$WORK/${target%:}/home/" ;;
     "chown -R etcd: $root/"*) [ -e "$3" ] ;;
     "journalctl -u "*) tail -n "${4:-+1}" "$run/$2.log" ;;
+    "journalctl _SYSTEMD_INVOCATION_ID="*) id=${1#*=} && tail -c "+$((${id#*:} + 1))" "$run/${id%:*}.log" ;;
+    "systemctl show --value -p InvocationID "*) cat "$run/$5.invocation" ;;
     "systemctl daemon-reload") ;;
     "systemctl start --no-block "*) start "$3" no ;;
     "systemctl start "* | "systemctl enable --now "*) start "${!#}" yes ;;
     "systemctl stop "* | "systemctl disable --now "*) stop "${!#}" ;;
     "systemctl restart "*) stop "$2"; start "$2" yes ;;
     "systemd-run --unit="*)
-        unit=${1#*=}
+        unit=${1#*=} waits=
         shift
         while [[ $1 == -* ]]; do
             case $1 in
-                --uid=etcd) shift ;;
+                --uid=etcd | --collect) shift ;;
+                --pipe) waits=yes; shift ;;
                 -p) echo "$2"; shift 2 ;;
                 -E) echo "Environment=$2"; shift 2 ;;
                 *) die "unsupported option $1" ;;
@@ -102,9 +109,15 @@ case "${0##*/} $*" in
         done >"$units/$unit.service"
         echo "ExecStart=$*" >>"$units/$unit.service"
         start "$unit" no
+        [ -n "$waits" ] || exit 0
+        while [ -e "$run/$unit.pid" ]; do sleep 0.05; done
+        cat "$run/$unit.log" && rm "$run/$unit.log"
+        exit "$(cat "$run/$unit.exit")"
         ;;
     "dpkg-deb -x "*) unpack "$2" "$3" ;;
     "apt install ./"*)
+        # A host that went back to etcd still has this version, so nothing happens.
+        [ ! -d "$units/rusd.service.d" ] || [ ! -e "$units/rusd.service" ] || exit 0
         # The package conflicts with etcd-server, and its postinst starts or restarts the member.
         unpack "$2" "$root"
         if [ -e "$units/etcd.service" ]; then stop etcd; rm -r "$units"/etcd.service*; fi
