@@ -114,11 +114,11 @@ k8s: ## a real Kubernetes apiserver on 1 and 3 members, which are killed under w
 releases: ## the older builds of rusd and etcd that `make upgrade` runs; the first time takes minutes
 	tools/build.sh etcdctl former-etcd former-etcdutl
 	scripts/last-release.sh || [ $$? -eq 3 ]
-	for commit in $$(sed -n 's/^const BEFORE_.*"\(.*\)";/\1/p' tests/beside_etcd/etcd_files/upgrade.rs); do \
+	[ -n "$(LAST_ONLY)" ] || for commit in $$(sed -n 's/^const BEFORE_.*"\(.*\)";/\1/p' tests/beside_etcd/etcd_files/upgrade.rs); do \
 		RELEASE=$$commit scripts/last-release.sh || [ $$? -eq 3 ] || exit; done
 
-upgrade: releases ## rolling upgrade and rollback under load, and downgrade to the previous etcd
-	$(cargo_test) --test beside_etcd -- --ignored --nocapture etcd_files::upgrade::
+upgrade: releases ## rolling upgrade and rollback under load, and downgrade to the previous etcd; LAST_ONLY=1 omits older releases of rusd
+	$(cargo_test) --test beside_etcd -- --ignored --nocapture etcd_files::upgrade:: $(if $(LAST_ONLY),--skip ::older_)
 
 .PHONY: mixed
 mixed: ## the canary and `rusd to-etcd` against etcd 3.5, 3.6 and 3.7; the full disk needs root

@@ -8,7 +8,7 @@
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
 # The last release. Set this to the new commit after each release, and run `make keep-store`.
-commit="${RELEASE:-6cf505d7d32e688278f05341262b6dc175a18a81}"
+commit="${RELEASE:-a6505ae065c1be19858e569558b4e04670ee0c9b}"
 kept="${XDG_CACHE_HOME:-$HOME/.cache}/rusd-releases/$commit"
 if [ ! -x "$kept/rusd" ]; then
     if ! git cat-file -e "$commit^{commit}" 2>/dev/null; then

@@ -1,5 +1,5 @@
 //! Rolling upgrades under load from the last rusd release, and migration of a cluster to the
-//! previous etcd release.
+//! previous etcd release. Tests named `older_*` need earlier releases of rusd.
 
 use crate::etcd_files::dataset::{fill, read_contents, rng};
 use crate::etcd_files::load::Load;
@@ -83,13 +83,24 @@ async fn switch_binary(
 #[ignore = "builds the released build: make upgrade"]
 async fn members_are_updated_one_by_one_under_load() {
     let Some(old) = release(None) else { return };
-    let mut cluster = updated(&old, true).await;
-    // Rollback is possible until a new feature is used.
-    cluster.terminate(2).await;
-    cluster.members[2].binary.clone_from(&old);
-    cluster.start(2);
-    cluster.wait_ready(2).await;
+    let cluster = updated(&old, true).await;
     assert_eq!(cluster.client(2).get("w/last").await.expect("an answer"), Some(Vec::new()));
+}
+
+/// The old release knows nothing of the new history, and must adopt it from the state.
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "builds the released build: make upgrade"]
+async fn a_forced_member_grows_and_goes_back() {
+    let Some(old) = release(None) else { return };
+    let mut cluster = Cluster::running(2, &[UNCHECKED]).await;
+    (0..2).for_each(|member| cluster.kill(member));
+    cluster.members[0].flags.push("--force-new-cluster".into());
+    cluster.start(0);
+    cluster.wait_ready(0).await;
+    cluster.members[0].flags.pop();
+    let added = join(&mut cluster, &[0], &old).await;
+    restart(&mut cluster, 0, &old, None).await;
+    assert_all_have(&cluster, &[0, added], &swap(&cluster, added).await).await;
 }
 
 /// A single member gets no snapshot, so the old release must read what this one wrote. Each kind of
@@ -176,7 +187,7 @@ async fn both_releases_agree_on_the_grants_of_a_large_role() {
 /// The old release must not touch a compressed store, and must read all of a converted one.
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "builds the released build: make upgrade"]
-async fn a_compressed_store_goes_back_after_its_conversion() {
+async fn older_release_reads_a_compressed_store_after_its_conversion() {
     let Some(old) = release(Some(BEFORE_COMPRESSION)) else { return };
     let mut cluster = Cluster::running(1, &[]).await;
     let url = cluster.members[0].client_url();
@@ -267,7 +278,7 @@ async fn assert_all_have(cluster: &Cluster, members: &[usize], value: &[u8]) {
 /// The new member has format 3, but the operator has not chosen that for the cluster.
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "builds the released build: make upgrade"]
-async fn a_replaced_member_does_not_prevent_a_rollback() {
+async fn older_release_returns_although_a_member_was_replaced() {
     let Some(old) = release(Some(BEFORE_DELTAS)) else { return };
     let mut cluster = Cluster::prepare(3, &[UNCHECKED]);
     cluster.members.iter_mut().for_each(|member| member.binary.clone_from(&old));
@@ -299,7 +310,7 @@ async fn a_replaced_member_does_not_prevent_a_rollback() {
 /// The last member to join would stop at any delta that was left in the old leader's log.
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "builds the released build: make upgrade"]
-async fn a_cluster_that_has_used_deltas_goes_back_after_its_conversion() {
+async fn older_release_returns_to_a_cluster_with_deltas_after_its_conversion() {
     let Some(old) = release(Some(BEFORE_DELTAS)) else { return };
     for members in [&[0][..], &[0, 1, 2]] {
         let mut cluster = Cluster::prepare(members.len(), &[UNCHECKED]);
@@ -324,7 +335,7 @@ async fn a_cluster_that_has_used_deltas_goes_back_after_its_conversion() {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "builds the released build: make upgrade"]
-async fn an_older_member_joins_a_cluster_with_deltas_by_snapshot() {
+async fn older_member_joins_a_cluster_with_deltas_by_snapshot() {
     let Some(old) = release(Some(BEFORE_DELTAS)) else { return };
     for members in [&[0][..], &[0, 1]] {
         let mut cluster = Cluster::running(members.len(), &[UNCHECKED]).await;
@@ -362,7 +373,7 @@ async fn older_members_are_upgraded_before_new_commands_are_used() {
 }
 
 /// Upgrades three members from `old` to this release under load. A downgrade request is accepted
-/// meanwhile only if the old release supports downgrades.
+/// meanwhile only if the old release supports downgrades. In that case they then roll back.
 async fn updated(old: &PathBuf, knows_downgrades: bool) -> Cluster {
     let new = rusd();
     let mut cluster =
@@ -393,6 +404,10 @@ async fn updated(old: &PathBuf, knows_downgrades: bool) -> Cluster {
     switch_binary(&mut cluster, &load, 1, old, false).await;
     switch_binary(&mut cluster, &load, 1, &new, false).await;
     switch_binary(&mut cluster, &load, 2, &new, false).await;
+    // Rollback is possible until a new feature is used.
+    for member in (0..3).filter(|_| knows_downgrades) {
+        switch_binary(&mut cluster, &load, member, old, false).await;
+    }
     load.wait_for_writes(10).await;
     println!("the longest pause between two writes was {} ms", load.end().await);
 
