@@ -279,6 +279,14 @@ groups:
         annotations:
           summary: etcd watch latency is high.
           description: 'p99 watch event delay on {{ $labels.instance }} of {{ $labels.job }} is {{ $value }} s. Its log names the client.'
+      - alert: rusdHistoryConflict
+        expr: rusd_history_conflicts{job=~".*etcd.*"} > 0
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: etcd members hold different histories.
+          description: '{{ $value }} peers of {{ $labels.instance }} of {{ $labels.job }} hold another history. Clients may see different data.'
       - alert: rusdCertificateEnds
         expr: rusd_certificate_expiry_seconds{job=~".*etcd.*"} < 14 * 24 * 60 * 60
         for: 10m

@@ -184,6 +184,20 @@ check "it is told" fires quota etcdDatabaseQuotaLowSpace
 slay 4
 
 if [ "$server" = rusd ]; then
+    echo "=== two histories"
+    for i in 8 9; do start "$i" 8 9; done
+    for i in 8 9; do check "m$i is healthy" eventually 30 healthy "$i"; done
+    slay 8; slay 9
+    mv "$dir/m8" "$dir/m8.first" && mv "$dir/m9" "$dir/m9.first"
+    for i in 8 9; do start "$i" 8 9; done
+    check "they bootstrap again" eventually 30 healthy 8
+    slay 9
+    start 9 8 9 --data-dir="$dir/m9.first"
+    check "an old one returns" eventually 30 eval '[ "$(metric 8 rusd_history_conflicts)" = 1 ]'
+    scrape conflict 8
+    check "that is told" fires conflict etcdMembersDown etcdNoLeader rusdHistoryConflict
+    slay 8; slay 9
+
     echo "=== continuous backup"
     backup=(--rusd-backup-to="file://$dir/bucket/backups" --rusd-backup-plaintext --rusd-backup-hold-bytes=100000)
     start 6 6 6 "${backup[@]}"

@@ -40,8 +40,9 @@ pub struct Caller {
     pub origin: Origin,
     /// Its incarnation id; 0 if unknown.
     pub incarnation: u64,
-    /// Number of voters in its cluster if that has a leader, else 0.
-    pub serving_voters: u64,
+    /// Whether it has a leader. Older releases send their number of voters here, and yield to a
+    /// larger one.
+    pub is_serving: bool,
     /// The data dir ids that it has on record for the members.
     pub bindings: DataDirBindings,
 }
@@ -97,7 +98,7 @@ impl Caller {
             self.oldest_version,
             self.origin.number(),
             self.incarnation,
-            self.serving_voters
+            u8::from(self.is_serving)
         );
         text.extend(
             self.bindings
@@ -120,7 +121,8 @@ impl Caller {
         let position = LogPosition { term: next()?, index: next()? };
         let (target_data_dir_id, oldest_version) = (next()?, u32::try_from(next()?).ok()?);
         let origin = next().map_or(Origin::NONE, Origin::from_number);
-        let (incarnation, serving_voters) = (next().unwrap_or(0), next().unwrap_or(0));
+        let incarnation = next().unwrap_or(0);
+        let is_serving = next().is_some_and(|voters| voters > 0);
         let bindings = DataDirBindings(std::array::from_fn(|_| next().unwrap_or(0)));
         let membership = known.then_some(position);
         Some(Self {
@@ -134,7 +136,7 @@ impl Caller {
             membership,
             origin,
             incarnation,
-            serving_voters,
+            is_serving,
             bindings,
         })
     }
@@ -159,7 +161,7 @@ impl Caller {
             membership,
             origin,
             incarnation: 0,
-            serving_voters: 0,
+            is_serving: false,
             bindings: DataDirBindings::default(),
         }
     }
@@ -181,7 +183,7 @@ mod tests {
             let caller = Caller {
                 origin: Origin::of_snapshot(u64::MAX),
                 incarnation: 5,
-                serving_voters: 3,
+                is_serving: true,
                 bindings: DataDirBindings([9, 8, 0, 0, 0, 0, 0]),
                 ..legacy
             };

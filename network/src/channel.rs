@@ -3,6 +3,7 @@
 
 use crate::codec::{self, Malformed};
 use crate::common_log::CommonLog;
+use crate::conflicts::Conflicts;
 use crate::contact::ElectionContact;
 use crate::membership::{Acknowledged, FencingReason, MemberBinding, Rejection, Rejections};
 use crate::peer_admission::{self, Fenced};
@@ -17,8 +18,8 @@ use rusd_storage::raft::VoteCell;
 use rusd_storage::raft::types::Vote;
 use rusd_transport::Dialer;
 use std::collections::HashMap;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering::Relaxed};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed};
+use std::sync::{Arc, OnceLock};
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 use tonic::metadata::{Ascii, MetadataValue};
@@ -120,8 +121,12 @@ pub struct PeerLinks {
     pub roster: Arc<dyn MembershipView>,
     /// The peers that reject this member.
     pub rejections: watch::Sender<Rejections>,
-    /// Number of voters in the cluster while this member has a leader, else 0.
-    pub serving_voters: AtomicU64,
+    /// The peers that hold another history.
+    pub conflicts: Conflicts,
+    /// Whether this member has a leader.
+    pub is_serving: AtomicBool,
+    /// The voters of openraft's effective membership. Set once that has started.
+    pub voters: OnceLock<Box<dyn Fn() -> Vec<u64> + Send + Sync>>,
     /// Set when this member is fenced.
     pub fenced: Fenced,
     /// The timeouts for peer traffic.
@@ -168,7 +173,9 @@ impl PeerLinks {
             dialer,
             roster,
             rejections: watch::Sender::default(),
-            serving_voters: AtomicU64::new(0),
+            conflicts: Conflicts::default(),
+            is_serving: AtomicBool::new(false),
+            voters: OnceLock::new(),
             fenced: Fenced::default(),
             timeouts,
             contact: ElectionContact::default(),
@@ -252,7 +259,7 @@ impl PeerLinks {
 
     /// This member's identity, as sent to its peers.
     pub fn me(&self) -> Caller {
-        Caller { serving_voters: self.serving_voters.load(Relaxed), ..self.roster.caller() }
+        Caller { is_serving: self.is_serving.load(Relaxed), ..self.roster.caller() }
     }
 
     /// Records a peer's rejection of this member, or clears it with `None`.
@@ -346,6 +353,13 @@ impl PeerLinks {
             return;
         };
         self.set_rejection(peer, Some(rejection));
+        if rejection.is_conflict(&self.me()) {
+            self.conflicts.record(if rejection.member_id == 0 {
+                peer
+            } else {
+                rejection.member_id
+            });
+        }
         if self.log_limiter.allow(peer, peer_admission::name_and_message(rejection.verdict).0) {
             tracing::warn!(peer = format!("{peer:x}"), verdict = ?rejection.verdict, "peer rejects this member: {}", status.message());
         }

@@ -1,6 +1,7 @@
 //! Conversion between openraft's types and protobuf messages. Decoding validates its input: a
 //! malformed message gives an error, never a panic.
 
+use crate::membership::Standing;
 use crate::pb;
 use openraft::errors::{NetworkError, RPCError};
 use openraft::raft::{
@@ -237,11 +238,29 @@ pub fn vote_request_from(message: pb::VoteRequest) -> Result<VoteRequest<TypeCon
 }
 
 /// Encodes a (pre-)vote response.
-pub fn vote_response_to(response: &VoteResponse<TypeConfig>) -> pb::VoteResponse {
+pub fn vote_response_to(
+    response: &VoteResponse<TypeConfig>,
+    standing: Standing,
+) -> pb::VoteResponse {
     pb::VoteResponse {
         vote: Some(vote_to(&response.vote)),
         granted: response.vote_granted,
+        standing: match standing {
+            Standing::Founding => pb::Standing::Founding,
+            Standing::Joining => pb::Standing::Joining,
+            Standing::Joined => pb::Standing::Joined,
+        } as i32,
         last: response.last_log_id.as_ref().map(log_id_to),
+    }
+}
+
+/// Decodes the voter's standing; `None` for an older release.
+pub fn standing_from(message: &pb::VoteResponse) -> Option<Standing> {
+    match pb::Standing::try_from(message.standing) {
+        Ok(pb::Standing::Unreported) => None,
+        Ok(pb::Standing::Founding) => Some(Standing::Founding),
+        Ok(pb::Standing::Joining) | Err(_) => Some(Standing::Joining),
+        Ok(pb::Standing::Joined) => Some(Standing::Joined),
     }
 }
 
@@ -440,7 +459,11 @@ mod tests {
         vote_request.leadership_transfer_from = Some(Vote::new_committed(3, 1));
         assert!(vote_request_to(&vote_request).leadership_transfer);
         let response = VoteResponse::new(Vote::new(4, 2), Some(id(3, 9)), true);
-        assert_eq!(vote_response_from(vote_response_to(&response)), Ok(response));
+        for standing in [Standing::Founding, Standing::Joining, Standing::Joined] {
+            let message = vote_response_to(&response, standing);
+            assert_eq!(standing_from(&message), Some(standing));
+            assert_eq!(vote_response_from(message).as_ref(), Ok(&response));
+        }
         let transfer = TransferLeaderRequest::new(Vote::new_committed(1, 1), 2, None);
         assert_eq!(transfer_from(transfer_to(&transfer)), Ok(transfer));
         let refused =

@@ -6,6 +6,7 @@ use crate::channel::{Client, PeerLinks, TrafficClass};
 use crate::codec::Malformed;
 use crate::common_log::CommonLog;
 use crate::membership::Acknowledged;
+use crate::voting::{self, Round};
 use crate::{PeerMetrics, codec, pb, transfer};
 use futures::{Stream, StreamExt, future, stream};
 use openraft::alias::SnapshotOf;
@@ -72,13 +73,15 @@ impl Connection {
         response.map_err(unreachable)
     }
 
-    /// Decodes and checks a vote response. A fenced member must not be elected.
-    fn check_vote_response(
+    /// Requests a vote and checks the response. A fenced member must not be elected.
+    async fn request_vote(
         &self,
+        round: Round,
         rpc: &VoteRequest<TypeConfig>,
-        response: pb::VoteResponse,
+        option: RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
-        let response = codec::vote_response_from(response)?;
+        let response = voting::request(&self.links, self.target, round, rpc, option.hard_ttl());
+        let response = codec::vote_response_from(response.await.map_err(unreachable)?)?;
         self.links.check_vote(&response.vote)?;
         if self.links.fenced.is_set() {
             return Err(unreachable("this member is leaving"));
@@ -257,7 +260,6 @@ impl RaftNetworkV2<TypeConfig> for Connection {
         rpc: VoteRequest<TypeConfig>,
         option: RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
-        let send = |mut client: Client, request| async move { client.request_vote(request).await };
         let guess = |voters| {
             self.links.common_logs.lock().insert(
                 self.target,
@@ -265,10 +267,7 @@ impl RaftNetworkV2<TypeConfig> for Connection {
             )
         };
         guess(None);
-        let response = self.check_vote_response(
-            &rpc,
-            self.call(Some(option.hard_ttl()), codec::vote_request_to(&rpc), send).await?,
-        )?;
+        let response = self.request_vote(Round::Vote, &rpc, option).await?;
         guess(response.last_log_id);
         Ok(response)
     }
@@ -278,11 +277,7 @@ impl RaftNetworkV2<TypeConfig> for Connection {
         rpc: VoteRequest<TypeConfig>,
         option: RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
-        let send = |mut client: Client, request| async move { client.pre_vote(request).await };
-        let response = self.check_vote_response(
-            &rpc,
-            self.call(Some(option.hard_ttl()), codec::vote_request_to(&rpc), send).await?,
-        )?;
+        let response = self.request_vote(Round::PreVote, &rpc, option).await?;
         if response.vote_granted
             && !response.vote.committed
             && response.vote.leader_id.voted_for == rpc.vote.leader_id.voted_for

@@ -44,6 +44,8 @@ pub struct ElectionContact {
     pub reachable_leader: LastSeen,
     /// The last pre-vote that this member granted.
     pub candidate: LastSeen,
+    /// When this member last got a vote that counts only if all voters grant theirs.
+    pub unjoined_vote: LastSeen,
     /// This member has granted a pre-vote to a better candidate since requesting its own, so its
     /// own pre-vote is void. Otherwise both would win their pre-votes and split the vote.
     pub has_yielded: AtomicBool,

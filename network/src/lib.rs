@@ -11,6 +11,7 @@ pub mod cause;
 pub mod channel;
 pub mod codec;
 mod common_log;
+pub mod conflicts;
 pub mod connection;
 pub mod contact;
 mod disconnect;
@@ -45,6 +46,7 @@ pub use metrics::PeerMetrics;
 pub use peer_admission::{Fenced, MembershipView};
 pub use service::{LocalMember, Service};
 pub use timeouts::Timeouts;
+pub use voting::UNJOINED_VOTER;
 
 /// Descriptors of `rusd.peer`, for gRPC reflection.
 pub const FILE_DESCRIPTOR_SET: &[u8] = include_bytes!("generated/peer_descriptor.bin");

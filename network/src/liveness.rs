@@ -194,6 +194,7 @@ impl Liveness {
         metrics.outcome(answer.is_ok());
         let answer = answer?;
         self.links.set_rejection(id, None);
+        self.links.conflicts.resolve(id);
         metrics.round_trips.0.took(begin.elapsed());
         Ok(answer)
     }

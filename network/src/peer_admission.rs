@@ -2,7 +2,7 @@
 //! as gRPC statuses.
 
 use crate::Caller;
-use crate::membership::{FencingReason, MemberBinding, Rejection, Verdict};
+use crate::membership::{FencingReason, MemberBinding, Rejection, Standing, Verdict};
 use rusd_storage::cluster::Origin;
 use rusd_storage::types::LogPosition;
 use std::collections::HashMap;
@@ -51,6 +51,8 @@ pub trait MembershipView: Send + Sync + 'static {
     fn follows(&self) -> Origin;
     /// The status of a member id in the applied state.
     fn record(&self, id: u64) -> MemberBinding;
+    /// Whether this member's data dir has joined its history.
+    fn standing(&self) -> Standing;
 }
 
 /// Metadata key that distinguishes a rejection from other failures.
@@ -66,14 +68,16 @@ pub fn rejection_status(rejection: &Rejection) -> Status {
         membership: LogPosition { term, index },
         origin,
         incarnation,
-        serving_voters,
+        is_serving,
+        member_id,
     } = *rejection;
     let (name, message) = name_and_message(verdict);
     let mut status = Status::new(Code::FailedPrecondition, message);
     status.metadata_mut().insert(REJECTION_KEY, name.parse().expect("a name is ASCII"));
     let rejecting_peer = format!(
-        "{data_dir_id:x}-{term:x}-{index:x}-{:x}-{incarnation:x}-{serving_voters:x}",
-        origin.number()
+        "{data_dir_id:x}-{term:x}-{index:x}-{:x}-{incarnation:x}-{:x}-{member_id:x}",
+        origin.number(),
+        u8::from(is_serving)
     );
     status
         .metadata_mut()
@@ -100,7 +104,8 @@ pub fn parse_rejection(status: &Status) -> Option<Rejection> {
         membership,
         origin: Origin::from_number(next()),
         incarnation: next(),
-        serving_voters: next(),
+        is_serving: next() > 0,
+        member_id: next(),
     })
 }
 
@@ -166,7 +171,7 @@ mod tests {
             membership,
             origin: Origin::BOOTSTRAPPED,
             incarnation: 7,
-            serving_voters: 3,
+            is_serving: true,
             ..Caller::new(1, 10, 100)
         };
         for (verdict, ..) in REJECTIONS {
@@ -177,7 +182,7 @@ mod tests {
         status.metadata_mut().remove(REJECTING_PEER_KEY);
         assert_eq!(
             parse_rejection(&status),
-            Some(Rejection::by(&Caller::new(1, 10, 0), Verdict::Removed)),
+            Some(Rejection::by(&Caller::new(1, 0, 0), Verdict::Removed)),
             "an older release doesn't identify itself"
         );
     }

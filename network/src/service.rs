@@ -143,6 +143,9 @@ impl ServiceState {
         if verdict == Verdict::Welcome {
             return Ok(());
         }
+        if Rejection::by(caller, verdict).is_conflict(&me) {
+            self.links.conflicts.record(caller.member_id);
+        }
         if let Some(implied) = Rejection::implied_by(caller, verdict) {
             self.links.set_rejection(caller.member_id, Some(implied));
         }
@@ -151,7 +154,7 @@ impl ServiceState {
                 (format!("{:x}", caller.member_id), format!("{:x}", caller.cluster_id));
             tracing::warn!(peer, cluster, ?verdict, "rejected an RPC from a peer");
         }
-        Err(peer_admission::rejection_status(&Rejection::reply(&me, caller, verdict)))
+        Err(peer_admission::rejection_status(&Rejection::by(&me, verdict)))
     }
 
     /// Logs an invalid message from an admitted member.
@@ -451,10 +454,11 @@ impl RaftInternal for Service {
         let caller = self.0.admit(&request)?;
         let keeps_leader = !request.get_ref().leadership_transfer && self.0.local.has_live_leader();
         let vote_request = self.0.vote_request_from(&caller, request.into_inner())?;
+        let standing = self.0.links.roster.standing();
         let response = voting::vote(&self.0.raft, vote_request, self.0.local.vote(), keeps_leader)
             .await
             .map_err(fatal)?;
-        Ok(Response::new(codec::vote_response_to(&response)))
+        Ok(Response::new(codec::vote_response_to(&response, standing)))
     }
 
     async fn pre_vote(
@@ -463,6 +467,7 @@ impl RaftInternal for Service {
     ) -> Result<Response<pb::VoteResponse>, Status> {
         let caller = self.0.admit(&request)?;
         let vote_request = self.0.vote_request_from(&caller, request.into_inner())?;
+        let standing = self.0.links.roster.standing();
         let response = voting::pre_vote(
             &self.0.raft,
             &self.0.links,
@@ -471,7 +476,7 @@ impl RaftInternal for Service {
         )
         .await
         .map_err(fatal)?;
-        Ok(Response::new(codec::vote_response_to(&response)))
+        Ok(Response::new(codec::vote_response_to(&response, standing)))
     }
 
     async fn install_snapshot(

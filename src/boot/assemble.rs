@@ -57,6 +57,7 @@ use rusd_canary::Canary;
 use rusd_network::{Liveness, PeerLinks, PeerTable, Service};
 use rusd_storage::StorageError;
 use rusd_storage::apply::State;
+use rusd_storage::cluster::Origin;
 use rusd_storage::engine;
 use rusd_storage::raft::{self, OpenedStore, ResultSink};
 use rusd_storage::types::LogPosition;
@@ -215,6 +216,7 @@ pub async fn assemble(
             () = stop.cancelled() => {}
         }
     }
+    stop.run_until_cancelled(force_new_cluster::purge_former_history(server)).await;
     // (3) Whatever needs a quorum waits for it in a task, or later in `super::serve_clients`.
     let canary = server.config.canary.then(|| tasks::for_canary(server));
     if let Some(canary) = &canary {
@@ -307,6 +309,14 @@ pub async fn start_consensus(
         release_hold(&engine.directory());
     }
     let roster = StateRoster::new(&identity, state.clone());
+    // A data dir that was just taken over has joined as etcd's.
+    let is_taken_over = stored.joins
+        && state.origin() == Origin::IMPORTED
+        && state.all_members(|member| member.data_dir_id == 0);
+    if is_taken_over || bootstrap::has_joined(&engine.directory()) {
+        bootstrap::mark_joined(&engine.directory());
+        roster.set_joined();
+    }
     let table = peer_table(stored, &state);
     let links = PeerLinks::new(
         table,

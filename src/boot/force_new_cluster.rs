@@ -12,6 +12,7 @@
 use crate::config::Config;
 use crate::identity::bootstrap::{self, ALREADY_FORCED, BootstrapError, member_dir};
 use crate::identity::{StoredIdentity, remote};
+use crate::server::Server;
 use rusd_storage::raft::OpenedStore;
 use rusd_storage::raft::types::Membership;
 use rusd_transport::Dialer;
@@ -58,7 +59,7 @@ pub async fn force(
     }
     let removed: Vec<String> =
         membership.nodes().filter(|(id, _)| **id != me).map(|(id, _)| format!("{id:x}")).collect();
-    let at = opened.force_new_cluster(me).await?;
+    let at = opened.force_new_cluster(me, rand::random_range(1..=u64::MAX)).await?;
     bootstrap::mark_forced(&directory);
     bootstrap::clear_rolled_back(&directory);
     tracing::warn!(
@@ -69,6 +70,21 @@ pub async fn force(
         "forced a new cluster of this member alone; the others are permanently removed"
     );
     Ok(())
+}
+
+/// Purges the log up to the entry that has left this member alone. A new member then starts from a
+/// snapshot: while it replayed older entries, it would belong to the former incarnation. Every
+/// start checks this, because the forced one may have been interrupted.
+pub async fn purge_former_history(server: &Server) {
+    let me = server.identity.member_id;
+    let is_left_alone =
+        server.state.members_ever() > 1 && server.state.all_members(|member| member.id == me);
+    let Some(last) = server.state.membership_position().filter(|_| is_left_alone) else { return };
+    while server.engine.log_bounds().1 < Some(last)
+        && server.consensus.purge_through(last.index).await.is_ok()
+    {
+        tokio::time::sleep(super::POLL_INTERVAL).await;
+    }
 }
 
 /// Fails if the live voters form a quorum with this member. A voter counts as alive if one of its

@@ -316,15 +316,16 @@ async fn run_member(
             let is_untouched = canary.is_none() && rejoin::is_untouched(&server).await;
             let rejoins = is_untouched && rejoin::adopt_replacement_id(&server).await;
             if !rejoins {
-                // The messages are etcd's.
-                tracing::warn!(error = %BootError::Removed, "server error");
+                // The message is etcd's.
                 tracing::warn!(
+                    error = %BootError::Removed,
                     advice = canary.is_none().then_some(bootstrap::REJOIN_ADVICE),
-                    "data-dir used by this member must be removed"
+                    "server error"
                 );
             }
             if !is_untouched {
                 bootstrap::mark_removed(&server.engine.directory());
+                report_kept_data(&server);
             }
             shut_down(&listeners, false, REMOVED_DRAIN_TIMEOUT, request).await?;
             Ok(if rejoins { Exit::Rejoin } else { Exit::Removed })
@@ -341,6 +342,11 @@ async fn run_member(
             if matches!(error, BootError::SplitBrain { .. }) {
                 fenced::mark(&server.engine.directory(), &error.to_string());
             }
+            if server.consensus.links().fenced.is_set()
+                || matches!(error, BootError::Inconsistent(_))
+            {
+                report_kept_data(&server);
+            }
             shut_down(&listeners, false, DRAIN_TIMEOUT, request).await?;
             Err(error)
         }
@@ -350,6 +356,13 @@ async fn run_member(
         let _ = tokio::task::spawn_blocking(move || spans.close()).await;
     }
     result
+}
+
+/// Tells the operator how new the data of a member is that leaves its cluster.
+fn report_kept_data(server: &Server) {
+    if server.state.applied().is_some() {
+        bootstrap::report_kept_data(&server.config, server.state.store().revision());
+    }
 }
 
 /// Sets up distributed tracing, if it is enabled. Spans are exported on the client runtime.
@@ -477,6 +490,8 @@ async fn get_ready(
         Err(PublishError::Wiped) => return Err(BootError::Wiped(server.identity.member_id)),
         published => published?,
     }
+    let directory = server.engine.directory();
+    let _ = tokio::task::spawn_blocking(move || bootstrap::mark_joined(&directory)).await;
     tracing::info!(local_member_id = %format_args!("{:x}", server.identity.member_id), cluster_id = %format_args!("{:x}", server.identity.cluster_id),
         "published local member to cluster through raft");
     // The leader of a new cluster decides the cluster version at once, and some clients check it.
@@ -519,18 +534,6 @@ fn fencing_error(server: &Server, reason: Option<&FencingReason>) -> BootError {
     let member = server.identity.member_id;
     match reason {
         Some(FencingReason::Wiped) => BootError::Wiped(member),
-        Some(FencingReason::OtherIncarnation(others)) => {
-            let members = server.state.members();
-            let name = |id: &u64| {
-                members.iter().find(|record| record.id == *id).map_or("", |record| &record.name)
-            };
-            let others = others
-                .iter()
-                .map(|id| format!("{} ({id:x})", name(id)))
-                .collect::<Vec<_>>()
-                .join(", ");
-            BootError::OtherIncarnation { member, others }
-        }
         Some(FencingReason::SplitBrain(peer)) => BootError::SplitBrain { member, peer: *peer },
         Some(FencingReason::ClusterExists(peer)) => {
             BootError::ClusterExists(peer_diagnosis::name(server, *peer))

@@ -246,6 +246,9 @@ async fn leader_wait_reason(server: &Server) -> WaitReason {
              needed{details}"
         ));
     }
+    if !missing.is_empty() && peer_diagnosis::needs_all_voters(server) {
+        return WaitReason::Peers(format!("{}{details}", rusd_network::UNJOINED_VOTER));
+    }
     let is_new = members.is_empty();
     WaitReason::Working(match is_new {
         true => format!(

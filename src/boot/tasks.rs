@@ -26,7 +26,7 @@ use crate::server::background::{
     self_check, slow_disk, space,
 };
 use crate::server::consensus::log_purging::LogPurger;
-use crate::server::consensus::{election, fast_failover, heartbeats, quorum_loss};
+use crate::server::consensus::{election, fast_failover, heartbeats, peer_diagnosis, quorum_loss};
 use crate::server::continuous;
 use crate::server::leases::leadership::RaftLeadership;
 use crate::server::members::fencing;
@@ -120,6 +120,9 @@ pub fn for_consensus(server: &Arc<Server>, forwarding: BoxFuture<'static, ()>) {
         let read = move || server.read.linearizable();
         let liveness = server.members.presence();
         Box::pin(fencing::watch(&server.consensus, liveness, &server.state, &server.engine, read))
+    });
+    group.start_background("history conflicts", server, |server| {
+        Box::pin(peer_diagnosis::log_conflicts(server))
     });
     group.start_background("delta purging", server, |server| Box::pin(delta_purging::run(server)));
 }

@@ -6,7 +6,7 @@ use std::path::PathBuf;
 
 /// The remedy for an unusable data dir. It starts with the mount, because deleting a data dir whose
 /// disk is merely unmounted loses data.
-pub const REPLACE_ADVICE: &str = "First check that its disk is mounted and healthy, and keep a copy of the data dir. Replace \
+pub const REPLACE_ADVICE: &str = "First check that its disk is mounted and healthy, and move the data dir aside. Replace \
      this member (rusd replace NAME) and start it with an empty data dir, or restore from a \
      backup if there is no quorum without it";
 

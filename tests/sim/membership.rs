@@ -17,8 +17,8 @@ pub enum Change {
     /// A learner joins, and is promoted.
     AddLearner,
     Remove,
-    /// A member is removed and added again. Before it starts, so many others fail that the
-    /// quorum needs its vote.
+    /// A member is removed and added again. Before it starts, so many followers fail that the
+    /// leader needs it for a quorum.
     Replace,
     /// A member starts with an empty data directory, and is then replaced.
     Wipe,
@@ -111,14 +111,16 @@ async fn register(cluster: &Cluster, seat: usize, is_learner: bool) -> u64 {
     }
 }
 
-/// A majority of the listed voters is a quorum, even if one of them has never started.
+/// A majority of the listed voters keeps its leader, even if one of them has never started.
 async fn add_despite_failures(cluster: &Cluster, seat: usize) {
     let mut survivors = cluster.members();
     let after: Seats = survivors.iter().copied().chain([seat]).collect();
     register(cluster, seat, false).await;
     // Every member must know the new one.
     checks::recovery(cluster).await;
-    for _ in 0..(after.len() - 1) / 2 {
+    let leader = cluster.leader().await;
+    survivors.retain(|seat| leader.is_some_and(|leader| leader != *seat));
+    for _ in 0..survivors.len().min((after.len() - 1) / 2) {
         let failed = survivors.swap_remove(cluster.between(0..survivors.len()));
         println!("{} fails before {} has started", name(failed), name(seat));
         cluster.stop(failed, Command::Kill);

@@ -71,7 +71,7 @@ fn check_restart(target: &Target, stored: &StoredIdentity, probes: &[PeerProbe])
             let urls = shell_quote(config.advertise_peer_urls.join(","));
             let text = format!("member {own:x} was removed from the cluster: no peer lists it");
             let next = format!(
-                "`rusd add {} --peer-urls={urls}`, then start it with an empty data directory",
+                "`rusd add {} --peer-urls={urls}`, then move its data directory aside and start it",
                 shell_quote(&config.name)
             );
             findings.push(Finding::error(text, next));

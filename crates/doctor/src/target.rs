@@ -190,7 +190,7 @@ fn only_data_dir(given: &Flags) -> bool {
 /// Reports a marker file in the data directory that forbids the member to start.
 pub fn check_markers(target: &Target) -> Option<Finding> {
     let (directory, stored, config) = (&target.member_dir, target.stored()?, &target.config);
-    let then = "then start it with an empty data directory";
+    let then = "then move its data directory aside, and start it with an empty one";
     if directory.join("REMOVED").exists() {
         let text = format!(
             "member {:x} was removed from its cluster, and can't start on {} again",

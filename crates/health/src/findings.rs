@@ -22,6 +22,7 @@ impl CheckContext<'_> {
     pub fn findings(&self) -> Vec<Finding> {
         [
             self.foreign(),
+            member_checks::history_conflict(self),
             self.quorum_loss(),
             self.down(),
             member_checks::alarms(self),

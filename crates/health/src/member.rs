@@ -88,6 +88,8 @@ pub struct Member {
     pub alarms: Vec<Alarm>,
     /// Whether its scheduled backups fail; `None` if it has none.
     pub is_backup_failing: Option<bool>,
+    /// How many of its peers hold another history of the cluster.
+    pub history_conflicts: Option<u64>,
     /// Its view of the continuous backup; `None` if it has none.
     pub continuous_backup: Option<ContinuousBackup>,
     /// Its verdict, if it is a canary.
@@ -163,6 +165,7 @@ impl Member {
         self.disk_size_bytes = size("rusd_disk_size_bytes");
         self.disk_free_bytes = size("rusd_disk_free_bytes");
         self.disk_low_bytes = size("rusd_disk_low_bytes");
+        self.history_conflicts = size("rusd_history_conflicts");
         self.is_backup_failing = size("rusd_backup_failing").map(|failing| failing > 0);
         self.continuous_backup = ContinuousBackup::read(page);
         let expiry =

@@ -14,6 +14,22 @@ fn finding(name: &'static str, member: &Member, text: String, next: Vec<Step>) -
     Finding { name, members: vec![member.name.clone()], text, next }
 }
 
+/// Reports the members that are in contact with another history of the cluster.
+pub fn history_conflict(scene: &CheckContext<'_>) -> Vec<Finding> {
+    let members: Vec<&Member> =
+        scene.reachable().filter(|member| member.history_conflicts > Some(0)).collect();
+    let Some(first) = members.first() else { return Vec::new() };
+    let next = vec![scene.log_of(first)];
+    let members = names(&members);
+    let text = format!(
+        "History conflict: peers of {} hold another history of this cluster, so clients may see \
+         different data. The log names them. Stop the side that you do not want, and move its data \
+         dirs aside.",
+        members.join(", ")
+    );
+    vec![Finding { name: "history_conflict", members, text, next }]
+}
+
 /// Reports active alarms, deduplicated: every member lists all of them.
 pub fn alarms(scene: &CheckContext<'_>) -> Vec<Finding> {
     let mut alarms = Vec::new();

@@ -23,7 +23,8 @@ impl Finding {
     /// Whether writes, data or backups are affected already.
     #[must_use]
     pub fn is_critical(&self) -> bool {
-        const CRITICAL: [&str; 10] = [
+        const CRITICAL: [&str; 11] = [
+            "history_conflict",
             "canary_promoted",
             "canary_stopped",
             "etcd_diverged",

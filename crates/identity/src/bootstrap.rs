@@ -15,11 +15,12 @@
 //! identity and data.
 
 use super::directory::{
-    REMOVED, check_data_dir, clear_forced, reject_etcd_data, warn_if_permissive,
+    REMOVED, check_data_dir, clear_forced, recall_kept_data, reject_etcd_data, warn_if_permissive,
 };
 pub use super::directory::{
-    clear_rolled_back, is_removed, is_rolled_back, mark_forced, mark_removed, mark_rolled_back,
-    member_dir, record_wal_dir, recorded_wal_dir, reject_other_member, was_forced,
+    clear_rolled_back, has_joined, is_removed, is_rolled_back, mark_forced, mark_joined,
+    mark_removed, mark_rolled_back, member_dir, record_wal_dir, recorded_wal_dir,
+    reject_other_member, report_kept_data, was_forced,
 };
 pub use super::errors::{
     ALREADY_FORCED, BootstrapError, REJOIN_ADVICE, corrupt, diverged, other_incarnation,
@@ -49,11 +50,13 @@ pub async fn identify(config: &Config, dialer: &Dialer) -> Result<StoredIdentity
     check_data_dir(config)?;
     if let Some(stored) = identity::load(&directory)? {
         if directory.join(REMOVED).exists() {
+            recall_kept_data(config);
             return Err(BootstrapError::Removed(config.data_dir.clone()));
         }
         if !config.force_new_cluster {
             clear_forced(&directory);
             if is_rolled_back(&directory) {
+                recall_kept_data(config);
                 return Err(BootstrapError::RolledBack(stored.member_id));
             }
         }
@@ -62,6 +65,7 @@ pub async fn identify(config: &Config, dialer: &Dialer) -> Result<StoredIdentity
             if is_left_over {
                 tracing::warn!("{ALREADY_FORCED}");
             }
+            recall_kept_data(config);
             return Err(BootstrapError::SplitBrain(stored.member_id));
         }
         reject_other_member(config, &directory, &stored)?;

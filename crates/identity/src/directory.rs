@@ -16,12 +16,55 @@ pub(super) const ROLLED_BACK: &str = "SET-BACK";
 /// Marker file: `--force-new-cluster` was applied, and the flag hasn't been removed since.
 const FORCED: &str = "FORCED";
 
+/// Marker file: this data dir has joined its cluster, so its vote counts.
+const JOINED: &str = "JOINED";
+
+/// Holds the revision at which the member was fenced.
+const LAST_REVISION: &str = "LAST_REVISION";
+
 /// Holds the `--wal-dir` of the last start, if it had one.
 const WAL_DIR: &str = "WAL_DIR";
 
 /// Marks the member as removed, so that the next start knows without contacting a peer.
 pub fn mark_removed(member_dir: &Path) {
     mark(&member_dir.join(REMOVED), "this member was permanently removed from the cluster\n");
+}
+
+/// Records that the member's own publish is applied. After a crash the state may not show that
+/// until there is a leader, whose election may need this member's vote.
+pub fn mark_joined(member_dir: &Path) {
+    if !has_joined(member_dir)
+        && let Err(error) =
+            std::fs::write(member_dir.join(JOINED), b"").and_then(|()| sync_directory(member_dir))
+    {
+        tracing::warn!(%error, "failed to record that this member has joined");
+    }
+}
+
+/// Whether [`mark_joined`] was called for this directory.
+pub fn has_joined(member_dir: &Path) -> bool {
+    member_dir.join(JOINED).exists()
+}
+
+/// Logs what a fenced member's data dir holds, and records that for the starts that are refused.
+pub fn report_kept_data(config: &Config, revision: i64) {
+    // Without the file, later messages lack only the number.
+    let _ = std::fs::write(member_dir(config).join(LAST_REVISION), revision.to_string());
+    log_kept_data(config, Some(revision));
+}
+
+/// Repeats what [`report_kept_data`] has logged.
+pub(super) fn recall_kept_data(config: &Config) {
+    let recorded = std::fs::read_to_string(member_dir(config).join(LAST_REVISION));
+    log_kept_data(config, recorded.ok().and_then(|text| text.parse().ok()));
+}
+
+fn log_kept_data(config: &Config, revision: Option<i64>) {
+    tracing::warn!(
+        data_dir = %config.data_dir.display(),
+        revision,
+        "this data dir may hold writes that no other member has: move it aside, and keep it"
+    );
 }
 
 /// Marks the member as having lost acknowledged entries. The leader that detected this may be gone

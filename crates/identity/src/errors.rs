@@ -62,8 +62,8 @@ pub enum BootstrapError {
     #[error("{}", bootstrapped(*.0))]
     AlreadyBootstrapped(u64),
     #[error(
-        "the member has been permanently removed from the cluster; data-dir used by this member \
-         must be removed: {}. {REJOIN_ADVICE}", .0.display()
+        "the member has been permanently removed from the cluster, and cannot start on {}. \
+         {REJOIN_ADVICE}", .0.display()
     )]
     Removed(PathBuf),
     #[error("{}", rolled_back(*.0))]
@@ -118,12 +118,15 @@ pub const ALREADY_FORCED: &str = "--force-new-cluster was already applied and is
      it";
 
 /// How a removed member can rejoin. An empty data dir alone gives the same error again.
-pub const REJOIN_ADVICE: &str = "To rejoin, it must be added first (rusd add NAME --peer-urls=URL), and then start with an \
-     empty data dir";
+pub const REJOIN_ADVICE: &str = "To rejoin, it must be added first (rusd add NAME --peer-urls=URL). Then move its data dir \
+     aside, and start it with an empty data dir";
 
 /// The remedy of replacing a member on the same host.
 fn replace_advice(id: u64) -> String {
-    format!("replace it (rusd replace {id:x}), and start it with an empty data dir")
+    format!(
+        "replace it (rusd replace {id:x}), move its data dir aside, and start it with an empty \
+         data dir"
+    )
 }
 
 /// The remedy for a member whose data dir is gone.
@@ -151,14 +154,14 @@ pub fn wiped(id: u64) -> String {
     )
 }
 
-/// The message for a member of an incarnation that too many voters have left.
+/// The message for a member that meets `others` of another incarnation. Both sides log it.
 pub fn other_incarnation(id: u64, others: &str) -> String {
     format!(
-        "the data of member {id:x} belong to another history of this cluster than those of \
-         {others}, without which there is no quorum. They were restored from a backup, or \
-         bootstrapped the cluster again. Nothing was changed here. If the data here are the \
-         right ones, stop the others and start this member with --force-new-cluster. If theirs \
-         are, keep a copy of this data dir, and {}",
+        "history conflict: the data of member {id:x} belong to another history of this cluster \
+         than those of {others}. One side was restored, forced or bootstrapped again. They \
+         exchange nothing, and each side serves if it has a quorum. If the data here are the right \
+         ones, stop the others; only if no quorum is left, start this member with \
+         --force-new-cluster. If theirs are, stop this member, {}",
         replace_advice(id)
     )
 }
@@ -170,7 +173,7 @@ pub fn split_brain(id: u64) -> String {
          those of other members, which have a quorum and serve. One side was restored from a \
          backup, or started with an empty data dir. Nothing was changed here. If the data here \
          are the right ones, stop the others and start this member with --force-new-cluster. If \
-         theirs are, keep a copy of this data dir, and {}",
+         theirs are, {}",
         replace_advice(id)
     )
 }
@@ -200,8 +203,8 @@ pub fn rolled_back(id: u64) -> String {
 /// The message for a member whose history differs from its peers'.
 pub fn corrupt(id: u64) -> String {
     format!(
-        "{id:x} found data inconsistency with peers. Its history can't be trusted: keep a copy \
-         of its data dir, {}. Then disarm the alarm, if there is one (etcdctl alarm disarm)",
+        "{id:x} found data inconsistency with peers. Its history can't be trusted: {}. \
+         Then disarm the alarm, if there is one (etcdctl alarm disarm)",
         replace_advice(id)
     )
 }

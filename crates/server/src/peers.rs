@@ -11,7 +11,7 @@ use rusd_config::names::ETCD_VERSION;
 use rusd_identity::Identity;
 use rusd_logging as logging;
 use rusd_network::caller::DataDirBindings;
-use rusd_network::membership::{FencingReason, MemberBinding};
+use rusd_network::membership::{FencingReason, MemberBinding, Standing};
 use rusd_network::{
     CallError, Caller, Client, LocalMember, MembershipView, PeerLinks, TrafficClass, pb,
 };
@@ -21,7 +21,7 @@ use rusd_storage::raft::run_blocking;
 use rusd_storage::raft::types::Vote;
 use std::collections::HashMap;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use tonic::Status;
 
 /// The applied membership, used to admit callers on the peer port. It is cached, so that RPCs do
@@ -34,6 +34,7 @@ pub struct StateRoster {
     data_dirs: RwLock<HashMap<u64, u64>>,
     /// Origin of the cluster incarnation that this member belongs to, or will join.
     origin: AtomicU64,
+    has_joined: AtomicBool,
 }
 
 impl StateRoster {
@@ -41,8 +42,8 @@ impl StateRoster {
     pub fn new(identity: &Identity, state: Arc<State>) -> Arc<Self> {
         let me =
             RwLock::new(Caller::new(identity.cluster_id, identity.member_id, identity.data_dir_id));
-        let (generation, data_dirs, origin) = Default::default();
-        let roster = Arc::new(Self { me, state, generation, data_dirs, origin });
+        let (generation, data_dirs, origin, has_joined) = Default::default();
+        let roster = Arc::new(Self { me, state, generation, data_dirs, origin, has_joined });
         roster.refresh();
         roster
     }
@@ -70,6 +71,11 @@ impl StateRoster {
     pub fn belong_to(&self, origin: Origin) {
         self.origin.store(origin.number(), Ordering::Release);
         self.generation.fetch_add(1, Ordering::Release);
+    }
+
+    /// Records that this data dir has joined, whether or not the applied state shows that.
+    pub fn set_joined(&self) {
+        self.has_joined.store(true, Ordering::Release);
     }
 
     /// Tracks the applied membership: ids, peer URLs and this member's learner status. Runs until
@@ -114,6 +120,13 @@ impl MembershipView for StateRoster {
         } else {
             Origin::NONE
         }
+    }
+    fn standing(&self) -> Standing {
+        let me = *self.me.read();
+        let data_dirs = self.data_dirs.read();
+        let has_joined = self.has_joined.load(Ordering::Acquire)
+            || data_dirs.get(&me.member_id) == Some(&me.data_dir_id);
+        Standing::of(has_joined, data_dirs.values().any(|bound| *bound != 0))
     }
     fn record(&self, id: u64) -> MemberBinding {
         match self.data_dirs.read().get(&id) {

@@ -60,7 +60,7 @@ static REPLACE: Command = Command {
     details: "MEMBER is a name, an ID or a peer URL. The command changes nothing while that \
         member responds, the cluster has no quorum or other members are also down; it \
         prints what to do first.\n\n\
-        Then start the member with an empty data directory and the printed settings; it \
+        Then move its data directory aside, and start it with the printed settings; it \
         receives all data from its peers. The command waits for that and reports progress.",
     examples: "rusd replace c --endpoints=http://10.0.0.1:2379",
     flags: &[

@@ -206,6 +206,7 @@ Exits with 0 if the cluster is healthy, and 1 if something needs attention.
     ca_certificate_ends, client_certificate_ends
     hash              hash, revision, compact_revision
     alarms[]          name, member_id
+    history_conflicts how many peers hold another history of the cluster
     is_backup_failing null without scheduled backups
     continuous_backup null without one; oldest_restorable_revision,
                       oldest_restorable_age_secs, newest_restorable_revision,
@@ -232,5 +233,5 @@ member_unstarted, versions_differ, clocks_differ, learner_ready, even_voters,
 store_loose, clusters_differ, backup, continuous_backup,
 continuous_backup_unverified, continuous_backup_retention,
 continuous_backup_unset, canary_stopped, canary_promoted, canary_unverified,
-etcd_diverged.
+etcd_diverged, history_conflict.
 ";

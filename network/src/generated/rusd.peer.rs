@@ -116,6 +116,9 @@ pub struct VoteResponse {
     pub granted: bool,
     #[prost(message, optional, tag = "3")]
     pub last: ::core::option::Option<::rusd_storage::command::state::LogPosition>,
+    /// the voter's, before it voted
+    #[prost(enumeration = "Standing", tag = "4")]
+    pub standing: i32,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct SnapshotPart {
@@ -579,6 +582,39 @@ pub struct BackupProgress {
     /// every member has repeatedly failed to verify
     #[prost(bool, tag = "22")]
     pub is_verification_blocked: bool,
+}
+/// Decides whether a vote counts: network/src/membership/standing.rs. Older releases report none.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum Standing {
+    Unreported = 0,
+    Founding = 1,
+    Joining = 2,
+    Joined = 3,
+}
+impl Standing {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Unreported => "UNREPORTED",
+            Self::Founding => "FOUNDING",
+            Self::Joining => "JOINING",
+            Self::Joined => "JOINED",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "UNREPORTED" => Some(Self::Unreported),
+            "FOUNDING" => Some(Self::Founding),
+            "JOINING" => Some(Self::Joining),
+            "JOINED" => Some(Self::Joined),
+            _ => None,
+        }
+    }
 }
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]

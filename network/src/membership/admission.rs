@@ -45,27 +45,25 @@ pub enum MemberBinding {
 }
 
 /// Admits or rejects a caller whose status in the applied state is `record`.
-///
-/// The incarnation is checked first, since removals, data dirs and log positions are meaningless
-/// across incarnations.
 pub fn admit(me: &Caller, caller: &Caller, record: MemberBinding) -> Verdict {
     let expects_another =
         caller.target_id != 0 && differ(caller.target_data_dir_id, me.data_dir_id);
-    let is_other_history = differ(caller.incarnation, me.incarnation)
-        // The log has forked: a member that missed a peer's first start accepted it as new after a
-        // wipe.
-        || me.bindings.contradict(&caller.bindings)
+    // Two logs with one incarnation id, or with none, have bound a member to different data dirs.
+    let has_forked = me.bindings.contradict(&caller.bindings);
+    let is_other_history = has_forked
+        || differ(caller.incarnation, me.incarnation)
         // Older releases may disagree on the origin of one state. They agree on its data dirs.
         || (differ(caller.origin.number(), me.origin.number())
             && record != MemberBinding::Member(caller.data_dir_id));
     match record {
         _ if caller.cluster_id != me.cluster_id => Verdict::OtherCluster,
         _ if !me.is_compatible_with(caller) => Verdict::OtherVersion,
+        // Whichever member was called. The caller decides whether the removal applies to it.
+        MemberBinding::Removed if !has_forked => Verdict::Removed,
         // Before the target: a restore gives a replaced member its first id back.
         _ if is_other_history && caller.member_id != me.member_id => Verdict::OtherHistory,
         _ if differ(caller.target_id, me.member_id) => Verdict::WrongTarget,
         _ if caller.member_id == me.member_id => Verdict::Myself,
-        MemberBinding::Removed => Verdict::Removed,
         MemberBinding::Member(bound) if differ(bound, caller.data_dir_id) => Verdict::Wiped,
         _ if expects_another && me.origin != Origin::NONE => Verdict::OtherHistory,
         // A member with an older membership than the caller's is behind, and would never catch up
@@ -162,8 +160,8 @@ mod tests {
         );
         assert_eq!(
             verdict_for(me, call(66, 7, Origin::BOOTSTRAPPED)),
-            Verdict::OtherHistory,
-            "a removal in another incarnation doesn't count"
+            Verdict::Removed,
+            "the caller sees from the origin that this is a conflict"
         );
         assert_eq!(
             verdict_for(me, call(11, 110, Origin::BOOTSTRAPPED)),

@@ -2,7 +2,8 @@
 //! `docs/internals/membership.md` explains the rules, and `network/tests/model` checks them.
 //!
 //! Ids don't distinguish clusters: one that is restored, or bootstrapped again after its disks were
-//! lost, has the same ids as before. Each bootstrap or restore starts an *incarnation*.
+//! lost, has the same ids as before. Each bootstrap, restore or forced start begins a history,
+//! which the code calls an *incarnation*.
 //!
 //! ```text
 //!          bootstrap                admission, voters
@@ -17,16 +18,20 @@
 //! | [`decide_bootstrap`] | May this empty member bootstrap a cluster? |
 //! | [`admit`] | May this peer's request reach Raft? |
 //! | [`Rejections::fence`], [`Acknowledged`] | Must this member stop serving? |
+//! | [`Standing::counts`] | Does this vote count? |
 //! | [`Voters`] | When does a new voter get its vote, and which changes are safe? |
 
 mod admission;
 mod bootstrap;
 mod fencing;
+mod standing;
 mod voters;
 
 pub use admission::{MemberBinding, Verdict, admit};
 pub use bootstrap::{BootstrapAction, GracePeriod, InitialPeer, decide_bootstrap, votes_for};
-pub use fencing::{Acknowledged, FencingReason, Leaderless, LocalView, Rejection, Rejections};
+pub(crate) use fencing::MAX_PEERS;
+pub use fencing::{Acknowledged, FencingReason, LocalView, Rejection, Rejections};
+pub use standing::Standing;
 pub use voters::{UnsafeChange, Voters, is_voter};
 
 /// The quorum size for this number of voters.

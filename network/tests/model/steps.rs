@@ -1,11 +1,17 @@
 //! The model's transitions: the members' own steps, and a bounded number of faults and operator
 //! actions.
 
-use crate::world::{DisabledRule, Disk, Entry, Host, Member, Network, host_of, initial_id};
+use crate::properties::Property;
+use crate::world::{
+    DisabledRule, Disk, Entry, Host, Member, Network, history, host_of, initial_id,
+};
+use parking_lot::Mutex;
 use rusd_network::membership::{
     Acknowledged, BootstrapAction, FencingReason, GracePeriod, InitialPeer, Verdict,
     decide_bootstrap,
 };
+use std::collections::HashMap;
+use std::sync::Arc;
 
 /// A kind of fault or operator action.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -13,6 +19,8 @@ pub enum EventKind {
     Wipe,
     Restore,
     Rollback,
+    Force,
+    Write,
     Change,
     Partition,
 }
@@ -25,8 +33,11 @@ pub enum Action {
     CrashEarly(usize),
     /// An empty initial member decides whether to bootstrap.
     Bootstrap(usize),
-    /// A member that a quorum elects replicates its log, and publishes and promotes members.
+    Elect(usize),
+    /// A leader replicates its log, and publishes and promotes members.
     Lead(usize),
+    /// It commits a write, before it has published its new followers.
+    Write(usize),
     /// It sends only the first entry to an empty member.
     SendFirst(usize, usize),
     Fence(usize),
@@ -35,20 +46,14 @@ pub enum Action {
     Restore(usize),
     /// The host loses its last entry.
     Rollback(usize),
+    /// A removed member returns from a VM backup that predates all removals.
+    Revert(usize),
+    /// The host restarts with `--force-new-cluster`.
+    Force(usize),
     Add(usize, usize),
     Remove(usize, u64),
     /// The host moves to the other side of the partition.
     Partition(usize),
-}
-
-/// A property that a step has violated.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub enum Violation {
-    Mixed,
-    LastCopyDiscarded,
-    HealthyExit,
-    BootstrappedBesideData,
-    FatalChange,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -61,11 +66,16 @@ pub struct State {
     pub disks: Vec<u8>,
     /// No disk is wiped after a rollback: a quorum could lose an entry that way.
     pub has_rolled_back: bool,
-    pub violation: Option<Violation>,
+    /// How many disks were wiped, restored over or reverted.
+    pub lost_disks: usize,
+    /// The longest committed log of each history, which no member can see.
+    pub committed: Vec<Vec<Entry>>,
+    /// The property that the last step has violated.
+    pub violation: Option<Property>,
 }
 
 /// The bounds of one search.
-#[derive(Clone, Debug)]
+#[derive(Clone)]
 pub struct Scenario {
     pub hosts: usize,
     pub initial_members: usize,
@@ -76,11 +86,18 @@ pub struct Scenario {
     pub before: Vec<Action>,
     pub is_orchestrated: bool,
     pub without: Option<DisabledRule>,
+    pub properties: Vec<Property>,
+    /// A cache: many states share few disks.
+    pub members: Arc<Mutex<HashMap<Disk, Arc<Member>>>>,
 }
 
 impl Scenario {
     pub fn network<'a>(&self, state: &'a State) -> Network<'a> {
-        Network::of(&state.hosts, self.initial_members, self.without)
+        let member = |disk: &Disk| {
+            let apply = || Arc::new(Member::of(disk, self.initial_members, self.without));
+            self.members.lock().entry(disk.clone()).or_insert_with(apply).clone()
+        };
+        Network::of(&state.hosts, member, self.without)
     }
 
     pub fn first_state(&self) -> State {
@@ -90,6 +107,8 @@ impl Scenario {
             crashes: 99,
             disks: vec![0; self.hosts],
             has_rolled_back: false,
+            lost_disks: 0,
+            committed: Vec::new(),
             violation: None,
         };
         let step = |state: State, action: &Action| {
@@ -101,9 +120,10 @@ impl Scenario {
     pub fn actions(&self, state: &State) -> Vec<Action> {
         let (network, mut actions) = (self.network(state), Vec::new());
         let may = |kind| state.events > 0 && self.kinds.contains(&kind);
+        let pings = network.pings();
         for (at, host) in state.hosts.iter().enumerate() {
             let (leads, is_empty) =
-                (network.can_lead(at), host.disk.as_ref().is_none_or(|disk| disk.log.is_empty()));
+                (network.commits(at), host.disk.as_ref().is_none_or(|disk| disk.log.is_empty()));
             let has_just_added = matches!(
                 host.disk.as_ref().and_then(|disk| disk.log.last()),
                 Some(Entry::Add { .. })
@@ -113,8 +133,14 @@ impl Scenario {
                 (Action::Crash(at), host.is_up && state.crashes > 0),
                 (Action::CrashEarly(at), host.is_up && state.crashes > 0 && has_just_added),
                 (Action::Bootstrap(at), host.is_up && is_empty),
+                (
+                    Action::Elect(at),
+                    host.is_up && network.leaders[at].is_none() && network.wins(at),
+                ),
                 (Action::Lead(at), leads),
-                (Action::Fence(at), network.fence(at).is_some()),
+                (Action::Write(at), leads && may(EventKind::Write)),
+                (Action::Force(at), may(EventKind::Force) && host.is_up),
+                (Action::Fence(at), network.fence(at, &pings).is_some()),
                 (Action::Wipe(at), may(EventKind::Wipe) && !is_empty && !state.has_rolled_back),
                 (Action::Restore(at), may(EventKind::Restore) && at < self.initial_members),
                 (Action::Rollback(at), may(EventKind::Rollback) && !is_empty),
@@ -123,13 +149,14 @@ impl Scenario {
             actions.extend(
                 each.into_iter().filter_map(|(action, is_possible)| is_possible.then_some(action)),
             );
-            // The members with the longest log are symmetric, so one represents all.
-            if leads && network.leaders[at] == Some(at) && !network.disk(at).lags {
+            if leads && !network.disk(at).lags {
+                // A forced start purges the log.
+                let is_purged = network.disk(at).log.iter().any(|it| matches!(it, Entry::Force(_)));
                 actions.extend(
                     network
                         .followers(at)
                         .into_iter()
-                        .filter(|to| network.disk(*to).log.is_empty())
+                        .filter(|to| network.disk(*to).log.is_empty() && !is_purged)
                         .map(|to| Action::SendFirst(at, to)),
                 );
                 // A voter publishes itself sooner than an operator can change the members.
@@ -172,6 +199,27 @@ impl Scenario {
                 next.hosts[at].disk.as_mut()?.lags = true;
             }
             Action::Bootstrap(at) => self.bootstrap(&network, &mut next, at)?,
+            Action::Elect(at) => self.elect(&network, &mut next, at),
+            Action::Write(at) => self.commit(&mut next, at, Entry::Write),
+            Action::Revert(at) => {
+                let removal = Entry::Remove(network.disk(at).id);
+                state.committed.iter().find(|log| log.contains(&removal))?;
+                let first = next.log(at).iter().position(|it| matches!(it, Entry::Remove(_)));
+                next.log(at).truncate(first.unwrap_or(usize::MAX));
+                next.disk(at).lags = false;
+                next.hosts[at].is_up = false;
+                next.hosts[at].is_fenced = false;
+            }
+            Action::Force(at) => {
+                let member = Some(network.member(at)).filter(|it| it.has_joined())?;
+                let voters = member.voters();
+                let alive = voters.iter().filter(|id| network.are_connected(at, host_of(**id)));
+                (voters.contains(&member.me.member_id) && alive.count() <= voters.len() / 2)
+                    .then_some(())?;
+                next.hosts[at].is_elected = true;
+                next.disk(at).term += 1;
+                self.commit(&mut next, at, Entry::Force(member.me.member_id));
+            }
             Action::Lead(at) => {
                 self.replicate(&mut next, at);
                 for host in network
@@ -191,7 +239,10 @@ impl Scenario {
                 self.promote(&mut next, at, true, None);
             }
             Action::SendFirst(from, to) => next.log(to).push(network.disk(from).log[0]),
-            Action::Fence(at) => self.fence(&network, &mut next, at)?,
+            Action::Fence(at) => {
+                next.hosts[at].is_up = false;
+                next.hosts[at].is_fenced = true;
+            }
             Action::Wipe(at) => {
                 next.hosts[at] =
                     Host { is_partitioned: state.hosts[at].is_partitioned, ..Host::default() }
@@ -228,12 +279,18 @@ impl Scenario {
             Action::Wipe(_)
                 | Action::Restore(_)
                 | Action::Rollback(_)
+                | Action::Revert(_)
+                | Action::Force(_)
+                | Action::Write(_)
                 | Action::Add(..)
                 | Action::Remove(..)
         );
         next.events -= u8::from(
             is_event || matches!(action, Action::Partition(at) if next.hosts[at].is_partitioned),
         );
+        next.lost_disks +=
+            usize::from(matches!(action, Action::Wipe(_) | Action::Restore(_) | Action::Revert(_)));
+        next.normalize();
         (next != *state).then_some(next)
     }
 
@@ -271,13 +328,26 @@ impl Scenario {
         if self.is_orchestrated
             && next.hosts.iter().flat_map(|host| &host.disk).any(|disk| !disk.log.is_empty())
         {
-            next.violation = Some(Violation::BootstrappedBesideData);
+            next.violation = Some(Property::PodsNeverBootstrapBesideData);
         }
         next.log(at)
             .push(Entry::Begin { initial_members: self.initial_members, is_restored: false });
-        // Nothing is applied before it is committed, and the first leader publishes itself at once.
-        *next = self.step(next, Action::Lead(at))?;
+        *next = self.step(next, Action::Elect(at))?;
         Some(())
+    }
+
+    fn elect(&self, network: &Network<'_>, next: &mut State, at: usize) {
+        let latest = next.hosts.iter().flat_map(|host| &host.disk).map(|disk| disk.term).max();
+        for host in network.supporters(at) {
+            next.disk(host).term = latest.unwrap_or(0) + 1;
+            next.hosts[host].is_elected = host == at;
+        }
+        // The first leader publishes itself before any client is served.
+        if let Disk { id, data_dir, ref log, .. } = *network.disk(at)
+            && log.len() == 1
+        {
+            self.commit(next, at, Entry::Publish { id, data_dir });
+        }
     }
 
     /// Replicates the leader's log to all its followers.
@@ -285,18 +355,25 @@ impl Scenario {
         let (followers, log) = (self.network(state).followers(leader), state.log(leader).clone());
         for host in followers {
             if !log.starts_with(state.log(host)) {
-                state.violation = Some(Violation::Mixed);
+                state.violation = Some(Property::HistoriesNeverMix);
             }
             state.log(host).clone_from(&log);
-            state.hosts[host].disk.as_mut().expect("it runs").lags = false;
+            state.disk(host).lags = false;
+            state.disk(host).term = state.disk(leader).term;
+            state.hosts[host].is_elected = host == leader;
+        }
+        match state.committed.iter_mut().find(|known| history(known) == history(&log)) {
+            Some(known) if log.starts_with(known) => *known = log,
+            Some(_) => {}
+            None => state.committed.push(log),
         }
     }
 
     /// A change of voters takes effect when it is appended, so the new voters must commit it.
     fn commit(&self, state: &mut State, leader: usize, entry: Entry) {
         state.log(leader).push(entry);
-        if !self.network(state).can_lead(leader) {
-            state.violation = Some(Violation::FatalChange);
+        if !self.network(state).commits(leader) {
+            state.violation = Some(Property::AllowedChangesCommit);
         }
         self.replicate(state, leader);
     }
@@ -349,60 +426,29 @@ impl Scenario {
         next.hosts[at].is_up = false;
         Some(())
     }
-
-    fn fence(&self, network: &Network<'_>, next: &mut State, at: usize) -> Option<()> {
-        let (why, disk) = (network.fence(at)?, network.disk(at));
-        let others = || {
-            network
-                .hosts
-                .iter()
-                .enumerate()
-                .filter(|(host, _)| *host != at)
-                .filter_map(|(_, host)| host.disk.as_ref())
-        };
-        let must_delete = matches!(why, FencingReason::Removed | FencingReason::Wiped);
-        if must_delete
-            && !disk.log.is_empty()
-            && !others().any(|other| other.log.starts_with(&disk.log))
-        {
-            next.violation = Some(Violation::LastCopyDiscarded);
-        }
-        let is_same_incarnation = |other: &&Disk| same_incarnation(&other.log, &disk.log);
-        let is_out = |other: &Disk| {
-            other.log.iter().any(|entry| match entry {
-                Entry::Remove(id) => *id == disk.id,
-                Entry::Publish { id, data_dir } => *id == disk.id && *data_dir != disk.data_dir,
-                _ => false,
-            })
-        };
-        // A member with a leader may yield only to an incarnation that serves, one without to any.
-        let is_wiped =
-            |other: &Disk| ![0, other.data_dir].contains(&network.member(at).data_dir_of(other.id));
-        let is_rival = |host: usize| {
-            network.are_connected(at, host)
-                && !network.disk(host).log.is_empty()
-                && (!same_incarnation(&network.disk(host).log, &disk.log)
-                    || is_wiped(network.disk(host)))
-        };
-        let is_unserved = network.leaders[at].is_none() || disk.log.len() == 1;
-        let has_rival = (0..self.hosts)
-            .any(|host| is_rival(host) && (is_unserved || network.leaders[host].is_some()));
-        if !has_rival && !others().filter(is_same_incarnation).any(is_out) {
-            next.violation = Some(Violation::HealthyExit);
-        }
-        (next.hosts[at].is_up, next.hosts[at].is_fenced) = (false, true);
-        Some(())
-    }
-}
-
-/// Whether two logs belong to one incarnation.
-pub fn same_incarnation(one: &[Entry], other: &[Entry]) -> bool {
-    one.starts_with(other) || other.starts_with(one)
 }
 
 impl State {
+    fn disk(&mut self, host: usize) -> &mut Disk {
+        self.hosts[host].disk.as_mut().expect("it has a disk")
+    }
+
     fn log(&mut self, host: usize) -> &mut Vec<Entry> {
-        &mut self.hosts[host].disk.as_mut().expect("it has a disk").log
+        &mut self.disk(host).log
+    }
+
+    /// Drops what no later step depends on, so that the search is finite.
+    fn normalize(&mut self) {
+        for host in &mut self.hosts {
+            host.is_elected &= host.is_up;
+        }
+        // A term matters only by which leaders it has deposed.
+        let leaders = self.hosts.iter().filter(|host| host.is_elected);
+        let terms: Vec<u8> = leaders.flat_map(|host| &host.disk).map(|disk| disk.term).collect();
+        for disk in self.hosts.iter_mut().flat_map(|host| &mut host.disk) {
+            disk.term = terms.iter().filter(|term| **term < disk.term).count() as u8;
+        }
+        self.committed.sort();
     }
 
     fn new_disk(&mut self, at: usize, id: u64, joins: bool, log: Vec<Entry>) {
@@ -412,6 +458,7 @@ impl State {
             data_dir: 100 * u64::from(self.disks[at]) + at as u64,
             joins,
             log,
+            term: 0,
             lags: false,
         };
         self.hosts[at] = Host {

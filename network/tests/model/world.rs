@@ -6,24 +6,29 @@ use rusd_network::Caller;
 use rusd_network::caller::DataDirBindings;
 use rusd_network::membership::{FencingReason, is_voter};
 use rusd_network::membership::{
-    Leaderless, LocalView, MemberBinding, Rejection, Rejections, Verdict, Voters, admit,
+    LocalView, MemberBinding, Rejection, Rejections, Standing, Verdict, Voters, admit,
 };
 use rusd_storage::cluster::{Cluster, IMPORTS_BEGIN, Origin};
 use rusd_storage::command::change_member::Change;
 use rusd_storage::command::{ChangeMember, MemberRecord, PublishMember};
 use rusd_storage::types::LogPosition;
+use std::sync::Arc;
 
 /// A rule to disable, to show that the model catches its absence.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum DisabledRule {
-    /// Only the origin and the data dirs of caller and target distinguish two incarnations.
+    /// Only the origin and the data dirs of caller and target distinguish two histories.
     IncarnationIds,
-    /// A member with a leader ignores all rejections.
-    Precedence,
-    /// The origin decides the precedence, whatever the number of voters.
-    VotersFirst,
-    /// `Stranger` counts as another incarnation.
-    TolerantJoin,
+    /// Every vote counts, also that of a member that has not joined.
+    JoinedVotes,
+    /// A member with a leader ignores its removal.
+    FinalRemoval,
+    /// A forced start continues the history.
+    ForcedHistory,
+    /// Every member yields to another history that serves.
+    OnlyLoneVotersYield,
+    /// None does.
+    LoneVotersYield,
     /// A quorum of empty pods bootstraps a cluster.
     UnanimousBootstrap,
     /// Every new voter is pending until it has caught up.
@@ -31,7 +36,7 @@ pub enum DisabledRule {
 }
 
 /// A log entry. A member id is a multiple of ten plus its host, which is also its peer URL.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Entry {
     /// The first `initial_members` hosts start an incarnation. This entry is the same every time.
     Begin {
@@ -48,6 +53,15 @@ pub enum Entry {
     },
     Promote(u64),
     Remove(u64),
+    Force(u64),
+    Write,
+}
+
+/// The entries that tell histories apart: the first two, and each forced start. `None` until a
+/// member has published itself.
+pub fn history(log: &[Entry]) -> Option<Vec<Entry>> {
+    let forced = log.iter().filter(|entry| matches!(entry, Entry::Force(_)));
+    Some(log.get(..2)?.iter().chain(forced).copied().collect())
 }
 
 pub fn host_of(id: u64) -> usize {
@@ -65,6 +79,8 @@ pub struct Disk {
     pub data_dir: u64,
     pub joins: bool,
     pub log: Vec<Entry>,
+    /// Only the order of terms is kept.
+    pub term: u8,
     /// The last entry adds a member, and isn't applied yet. All others always are.
     pub lags: bool,
 }
@@ -73,6 +89,8 @@ pub struct Disk {
 pub struct Host {
     pub disk: Option<Disk>,
     pub is_up: bool,
+    /// It was elected, and has neither restarted nor seen a later term.
+    pub is_elected: bool,
     /// It is fenced, and stays down until its disk is replaced.
     pub is_fenced: bool,
     /// It can reach only hosts on the same side of the partition.
@@ -131,13 +149,22 @@ impl Member {
                 })),
                 Entry::Promote(id) => Some(Change::Promote(id)),
                 Entry::Remove(id) => Some(Change::Remove(id)),
+                Entry::Force(id) => {
+                    if without != Some(DisabledRule::ForcedHistory) {
+                        cluster.set_incarnation(cluster.incarnation() * 1000 + id);
+                    }
+                    Some(Change::KeepOnly(id))
+                }
+                Entry::Write => None,
             };
             cluster.change(&ChangeMember { change }).expect("it was checked");
             applied = Some(LogPosition {
                 term: 1,
                 index: offset + if origin.is_imported() { IMPORTS_BEGIN } else { 0 },
             });
-            membership = if matches!(entry, Entry::Publish { .. }) { membership } else { applied };
+            if !matches!(entry, Entry::Publish { .. } | Entry::Write) {
+                membership = applied;
+            }
         }
         let incarnation =
             if without == Some(DisabledRule::IncarnationIds) { 0 } else { cluster.incarnation() };
@@ -182,8 +209,23 @@ impl Member {
         self.records.iter().filter(|record| is_voter(record)).map(|record| record.id).collect()
     }
 
+    pub fn has_joined(&self) -> bool {
+        self.data_dir_of(self.me.member_id) == self.me.data_dir_id
+    }
+
+    fn standing(&self) -> Standing {
+        Standing::of(self.has_joined(), self.records.iter().any(|it| it.data_dir_id != 0))
+    }
+
+    /// Whether its history never had another member.
+    pub fn is_lone(&self) -> bool {
+        self.voters() == [self.me.member_id]
+            && self.records.len() == 1
+            && self.cluster.removed().is_empty()
+    }
+
     fn record(&self, id: u64) -> MemberBinding {
-        match self.cluster.members().iter().find(|record| record.id == id) {
+        match self.cluster.records().find(|record| record.id == id) {
             Some(record) => MemberBinding::Member(record.data_dir_id),
             None if self.cluster.is_removed(id) => MemberBinding::Removed,
             None => MemberBinding::Unknown,
@@ -194,42 +236,49 @@ impl Member {
 /// The running members of some hosts, and the results of their RPCs to each other.
 pub struct Network<'a> {
     pub hosts: &'a [Host],
-    pub members: Vec<Option<Member>>,
+    pub members: Vec<Option<Arc<Member>>>,
     /// The host of each member's leader.
     pub leaders: Vec<Option<usize>>,
     without: Option<DisabledRule>,
 }
 
 impl<'a> Network<'a> {
-    pub fn of(hosts: &'a [Host], initial_members: usize, without: Option<DisabledRule>) -> Self {
-        let member = |host: &Host| {
-            host.disk
-                .as_ref()
-                .filter(|_| host.is_up)
-                .map(|disk| Member::of(disk, initial_members, without))
-        };
+    pub fn of(
+        hosts: &'a [Host],
+        member: impl Fn(&Disk) -> Arc<Member>,
+        without: Option<DisabledRule>,
+    ) -> Self {
+        let running = |host: &Host| host.disk.as_ref().filter(|_| host.is_up).map(&member);
         let mut network = Self {
             hosts,
-            members: hosts.iter().map(member).collect(),
+            members: hosts.iter().map(running).collect(),
             leaders: vec![None; hosts.len()],
             without,
         };
-        for leader in (0..hosts.len()).filter(|host| network.can_lead(*host)).collect::<Vec<_>>() {
+        for leader in (0..hosts.len()).filter(|host| network.commits(*host)).collect::<Vec<_>>() {
             for host in network.followers(leader) {
                 network.leaders[host].get_or_insert(leader);
             }
         }
-        for host in 0..hosts.len() {
-            let voters = network.leaders[host]
-                .map_or(0, |leader| network.member(leader).voters().len() as u64);
-            if let Some(member) =
-                network.members[host].as_mut().filter(|_| without != Some(DisabledRule::Precedence))
-            {
-                let is_hidden = voters > 0 && without == Some(DisabledRule::VotersFirst);
-                member.me.serving_voters = if is_hidden { u64::MAX } else { voters };
-            }
-        }
         network
+    }
+
+    pub fn running(&self) -> impl Iterator<Item = usize> {
+        (0..self.hosts.len()).filter(|host| self.members[*host].is_some())
+    }
+
+    /// The identity that a host sends.
+    pub fn caller(&self, host: usize) -> Caller {
+        Caller { is_serving: self.leaders[host].is_some(), ..self.member(host).me }
+    }
+
+    /// Each ping that arrives: the caller's host, the called id, and the verdict.
+    pub fn pings(&self) -> Vec<(usize, u64, Verdict)> {
+        let of = |from| {
+            let peers = self.member(from).peers.iter();
+            peers.filter_map(move |id| Some((from, *id, self.call(from, *id)?)))
+        };
+        self.running().flat_map(of).collect()
     }
 
     pub fn member(&self, host: usize) -> &Member {
@@ -260,27 +309,45 @@ impl<'a> Network<'a> {
         id == self.disk(from).id || self.call(from, id) == Some(Verdict::Welcome)
     }
 
-    /// The hosts that accept this one's entries, itself included.
-    pub fn followers(&self, leader: usize) -> Vec<usize> {
-        let ids = self.member(leader).records.iter().map(|record| record.id);
-        let takes = |id: &u64| {
-            self.is_linked(leader, *id)
-                && self.disk(host_of(*id)).log.len() <= self.disk(leader).log.len()
+    /// The hosts that accept this one and have no longer log, itself included.
+    pub fn supporters(&self, host: usize) -> Vec<usize> {
+        let ids = self.member(host).records.iter().map(|record| record.id);
+        let supports = |id: &u64| {
+            self.is_linked(host, *id)
+                && self.disk(host_of(*id)).log.len() <= self.disk(host).log.len()
         };
-        ids.filter(takes).map(host_of).collect()
+        ids.filter(supports).map(host_of).collect()
     }
 
-    /// Whether a quorum would elect this host.
-    pub fn can_lead(&self, host: usize) -> bool {
-        let Some(voters) = self.members[host]
-            .as_ref()
-            .map(Member::voters)
-            .filter(|voters| voters.contains(&self.disk(host).id))
-        else {
-            return false;
-        };
-        let followers = self.followers(host);
-        voters.iter().filter(|id| followers.contains(&host_of(**id))).count() > voters.len() / 2
+    /// The hosts that accept this leader's entries, itself included.
+    pub fn followers(&self, leader: usize) -> Vec<usize> {
+        let mut hosts = self.supporters(leader);
+        hosts.retain(|host| self.disk(*host).term <= self.disk(leader).term);
+        hosts
+    }
+
+    /// Whether this host is a leader with a quorum.
+    pub fn commits(&self, host: usize) -> bool {
+        self.hosts[host].is_elected && self.is_quorum(host, &self.followers(host))
+    }
+
+    fn is_quorum(&self, of: usize, hosts: &[usize]) -> bool {
+        let voters = self.member(of).voters();
+        voters.iter().filter(|id| hosts.contains(&host_of(**id))).count() > voters.len() / 2
+    }
+
+    /// Whether this host would win an election.
+    pub fn wins(&self, host: usize) -> bool {
+        let voters = self.member(host).voters();
+        let mut votes = self.supporters(host);
+        let is_unanimous = voters.iter().all(|id| votes.contains(&host_of(*id)));
+        if !is_unanimous && self.without != Some(DisabledRule::JoinedVotes) {
+            votes.retain(|voter| {
+                *voter == host
+                    || self.member(host).standing().counts(self.member(*voter).standing())
+            });
+        }
+        voters.contains(&self.disk(host).id) && self.is_quorum(host, &votes)
     }
 
     /// Evaluates the reconfiguration rules as this leader would.
@@ -289,51 +356,32 @@ impl<'a> Network<'a> {
         check(Voters { members: &self.member(leader).records, connected: &linked, linked: &linked })
     }
 
-    /// Why this host would be fenced, once it has exchanged pings with all reachable hosts and has
-    /// waited long enough.
-    pub fn fence(&self, host: usize) -> Option<FencingReason> {
-        let (member, mut rejections) = (self.members[host].as_ref()?, Rejections::default());
-        for (from, caller) in self
-            .members
-            .iter()
-            .enumerate()
-            .filter_map(|(from, caller)| Some((from, caller.as_ref()?)))
-        {
-            for verdict in caller
-                .peers
-                .iter()
-                .filter(|id| host_of(**id) == host)
-                .filter_map(|id| self.call(from, *id))
-            {
-                if let Some(implied) = Rejection::implied_by(&caller.me, verdict) {
-                    rejections.set(caller.me.member_id, Some(implied));
-                }
+    /// Why this host would be fenced after these pings, once it has waited long enough.
+    pub fn fence(&self, host: usize, pings: &[(usize, u64, Verdict)]) -> Option<FencingReason> {
+        let member = self.members[host].as_ref()?;
+        let mut rejections = Rejections::default();
+        for &(from, id, verdict) in pings.iter().filter(|ping| ping.2 != Verdict::Welcome) {
+            if from == host {
+                rejections.set(id, Some(Rejection::by(&self.caller(host_of(id)), verdict)));
+            } else if host_of(id) == host && rejections.verdict_of(self.disk(from).id).is_none() {
+                rejections
+                    .set(self.disk(from).id, Rejection::implied_by(&self.caller(from), verdict));
             }
         }
-        for id in &member.peers {
-            let verdict = match self.call(host, *id) {
-                None | Some(Verdict::Welcome) => continue,
-                Some(Verdict::Stranger) if self.without == Some(DisabledRule::TolerantJoin) => {
-                    Verdict::OtherHistory
-                }
-                Some(verdict) => verdict,
-            };
-            rejections.set(
-                *id,
-                Some(Rejection::reply(&self.member(host_of(*id)).me, &member.me, verdict)),
-            );
-        }
         let has_leader = self.leaders[host].is_some();
+        if has_leader && self.without == Some(DisabledRule::FinalRemoval) {
+            return None;
+        }
         rejections.fence(&LocalView {
-            me: member.me,
-            voters: &member.voters(),
-            is_member: &|id| member.peers.contains(&id),
+            me: self.caller(host),
+            record: &|id| member.record(id),
+            is_lone: match self.without {
+                Some(DisabledRule::OnlyLoneVotersYield) => true,
+                Some(DisabledRule::LoneVotersYield) => false,
+                _ => member.is_lone(),
+            },
+            is_leaderless: !has_leader,
             forked: &[],
-            applied: member.applied,
-            last_index: member.applied.map_or(0, |applied| applied.index),
-            data_dir_of: &|id| member.data_dir_of(id),
-            had_a_leader: has_leader,
-            leaderless: if has_leader { Leaderless::No } else { Leaderless::Long },
         })
     }
 }

@@ -2,9 +2,10 @@
 
 use super::{StateParts, empty};
 use crate::cluster::MemberDelta;
+use crate::command::change_member::Change;
 use crate::command::proposal::Command;
 use crate::command::state::{self, delta};
-use crate::command::{self, ApplyResult, ChangeMember, PublishMember, Response};
+use crate::command::{self, ApplyResult, ChangeMember, Proposal, PublishMember, Response};
 use crate::types::LogPosition;
 
 /// Applies a change of openraft's membership at `position`. Bootstrap members get their records
@@ -41,6 +42,14 @@ pub fn change(parts: &StateParts, change: &ChangeMember) -> ApplyResult {
         revision: parts.store.revision(),
         members: parts.cluster.read().members(),
     })
+}
+
+/// Whether this is the entry of `--force-new-cluster`.
+pub fn is_forced_start(proposal: &Proposal) -> bool {
+    matches!(
+        proposal.command,
+        Some(Command::ChangeMember(ChangeMember { change: Some(Change::KeepOnly(_)) }))
+    )
 }
 
 /// Publishes a member's name and client URLs.

@@ -1,10 +1,8 @@
 //! Stores deltas, and feeds them to continuous backup if that is enabled ([`crate::feed`]).
 
-use super::{State, StateParts};
-use crate::command::change_member::Change;
-use crate::command::proposal::Command;
+use super::{State, StateParts, cluster};
+use crate::command::Proposal;
 use crate::command::state::{Delta, delta};
-use crate::command::{ChangeMember, Proposal};
 use crate::feed::Feed;
 use crate::types::LogPosition;
 use parking_lot::MutexGuard;
@@ -42,10 +40,7 @@ impl StateParts {
         let nonce = proposal
             .filter(|proposal| proposal.origin != 0)
             .map_or(0, |proposal| proposal.origin.wrapping_add(proposal.sequence));
-        let forced = matches!(
-            proposal.and_then(|proposal| proposal.command.as_ref()),
-            Some(Command::ChangeMember(ChangeMember { change: Some(Change::KeepOnly(_)) }))
-        );
+        let forced = proposal.is_some_and(cluster::is_forced_start);
         let Some(epochs) = feed.begin(position, nonce, forced) else { return };
         drop(feed);
         // An older release rejects a delta without a change, so this repeats the compact revision.

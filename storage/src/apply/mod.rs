@@ -208,6 +208,12 @@ impl State {
     pub fn is_removed(&self, id: u64) -> bool {
         self.parts().cluster.read().is_removed(id)
     }
+    /// The number of members that this incarnation has and has had.
+    pub fn members_ever(&self) -> usize {
+        let parts = self.parts();
+        let cluster = parts.cluster.read();
+        cluster.records().count() + cluster.removed().len()
+    }
     /// Checks a membership change against the current member records, without applying it.
     ///
     /// # Errors
@@ -341,8 +347,16 @@ impl State {
     ) -> Result<Option<ApplyResult>, StorageError> {
         let parts = self.parts();
         parts.log.begin(position);
+        let forced = proposal.filter(|it| cluster::is_forced_start(it) && it.origin != 0);
+        if let Some(forced) = forced {
+            // Only an image stores it.
+            parts.cluster.write().set_incarnation(forced.origin);
+        }
         // The image holds the state before this entry; the entry's changes follow it.
-        if parts.feed().is_some_and(|mut feed| feed.take_needs_image()) || parts.image_is_due() {
+        if parts.feed().is_some_and(|mut feed| feed.take_needs_image())
+            || parts.image_is_due()
+            || forced.is_some()
+        {
             parts.image().stored().for_each(|delta| parts.log.delta(&delta));
             parts.deltas.store(0, Ordering::Relaxed);
         }

@@ -161,7 +161,7 @@ impl Cluster {
     pub fn origin(&self) -> Origin {
         self.origin
     }
-    /// Sets the incarnation id from an image.
+    /// Sets the incarnation id from an image, or at a forced start.
     pub fn set_incarnation(&mut self, incarnation: u64) {
         self.incarnation = incarnation;
     }

@@ -6,7 +6,7 @@
 //! after it:  .......... all of it is committed by the cluster of one .................. |
 //! ```
 //!
-//! The forced entry has a new term.
+//! The forced entry has a new term, and begins a new incarnation.
 //!
 //! The whole tail is kept. A write that a quorum acknowledged is in the log of every member of that
 //! quorum, but this member may not know yet that it was committed. Keeping the tail puts every
@@ -82,15 +82,19 @@ impl OpenedStore {
             .map(|(index, _)| index))
     }
 
-    /// Permanently makes `id` the only member. Call it before Raft starts. Returns the position of
-    /// the forced entry once it is durable.
+    /// Permanently makes `id` the only member of the random `incarnation`. Call it before Raft
+    /// starts. Returns the position of the forced entry once it is durable.
     ///
     /// # Errors
     /// The log cannot be read or written.
     ///
     /// # Panics
     /// If `id` is not in the membership. Check [`Self::newest_membership`] first.
-    pub async fn force_new_cluster(&mut self, id: u64) -> Result<LogPosition, StorageError> {
+    pub async fn force_new_cluster(
+        &mut self,
+        id: u64,
+        incarnation: u64,
+    ) -> Result<LogPosition, StorageError> {
         let membership = self.newest_membership()?;
         let node = membership.get_node(&id).cloned().expect("the caller checked the membership");
         let (bounds, floor) = self.engine.log_bounds();
@@ -100,7 +104,7 @@ impl OpenedStore {
         let position = LogPosition { term, index: last.map_or(0, |last| last.index + 1) };
         let vote = log_store::encode_vote(&Vote::new(term, id));
         durable(|done| self.engine.save_vote(vote, done)).await?;
-        let entry = LogEntry { position, body: encode_payload(&alone(id, node)) };
+        let entry = LogEntry { position, body: encode_payload(&alone(id, node, incarnation)) };
         durable(|done| self.engine.append(vec![entry], done)).await?;
         self.log_store.voted(Vote::new(term, id));
         self.log_store.sole_member().changing(position.index);
@@ -108,12 +112,15 @@ impl OpenedStore {
     }
 }
 
-fn alone(id: u64, node: Node) -> Payload {
+fn alone(id: u64, node: Node, incarnation: u64) -> Payload {
     let membership = Membership::new(vec![BTreeSet::from([id])], BTreeMap::from([(id, node)]))
         .expect("the one voter has a node");
     let change = ChangeMember { change: Some(Change::KeepOnly(id)) };
-    let proposal =
-        Proposal { command: Some(proposal::Command::ChangeMember(change)), ..Proposal::default() };
+    let proposal = Proposal {
+        command: Some(proposal::Command::ChangeMember(change)),
+        origin: incarnation,
+        ..Proposal::default()
+    };
     Payload {
         command: Some(Command::logged(proposal.encode_to_vec().into())),
         membership: Some(membership),

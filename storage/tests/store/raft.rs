@@ -209,7 +209,7 @@ async fn force_new_cluster_keeps_the_whole_log() {
     apply(&mut store.state_machine, vec![first]).await;
     store.log_store.save_vote(&Vote::new(7, 2)).await.expect("durable");
     assert_eq!(store.pending_single_member_index(3).expect("readable"), None);
-    let forced = store.force_new_cluster(3).await.expect("it has a node");
+    let forced = store.force_new_cluster(3, 77).await.expect("it has a node");
     assert_eq!(forced, LogPosition { term: 8, index: 3000 });
     drop(store);
 
@@ -232,6 +232,10 @@ async fn force_new_cluster_keeps_the_whole_log() {
     assert_eq!(again.state.members().iter().map(|member| member.id).collect::<Vec<_>>(), [3]);
     assert!(again.state.is_removed(1) && again.state.is_removed(2));
     assert_eq!(again.pending_single_member_index(3).expect("readable"), None);
+    again.state.flush();
+    again.engine.close().expect("closed");
+    drop(again);
+    assert_eq!(opened(directory.path()).expect("reopened").state.incarnation(), 77);
 }
 
 /// The entries of a long absence may not fit in memory. An entry that is appended after the stream

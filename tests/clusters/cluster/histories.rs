@@ -15,14 +15,10 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
-/// The exit message of a member from another incarnation.
-pub const OTHER_INCARNATION: &str = "another history of this cluster";
+/// What both sides log when two incarnations meet.
+const OTHER_INCARNATION: &str = "another history of this cluster";
 /// The exit message of a member whose disk was rolled back.
 const ROLLED_BACK: &str = "has lost entries that it had acknowledged";
-
-/// What the majority logs about a member that was forced.
-const FORKED: &str =
-    "split brain: a member has forced a cluster of its own; its claims are ignored";
 
 /// Election timeout short enough for quick tests, and long enough that a busy machine causes no
 /// election.
@@ -91,6 +87,14 @@ pub async fn move_leader(cluster: &Cluster) {
     .await;
 }
 
+/// Copies a data dir over `to`.
+pub fn copy(from: &Path, to: &Path) {
+    let _ = fs::remove_dir_all(to);
+    let mut copy = Command::new("cp");
+    copy.arg("-r").args([from, to]);
+    assert_eq!(run(copy, TEST_TIMEOUT).code, Some(0));
+}
+
 /// Gives a member an empty data dir. Its old one stays as it is.
 fn empty(cluster: &mut Cluster, member: usize) {
     cluster.members[member].data_dir = cluster.root().join(format!("m{member}-anew"));
@@ -142,8 +146,32 @@ pub async fn must_exit(cluster: &mut Cluster, member: usize, why: &str) {
     cluster.kill(member);
 }
 
-/// Starts members that must exit. Meanwhile the others keep serving, without an election.
-async fn must_exit_without_disruption(cluster: &mut Cluster, which: &[usize], why: &str) {
+/// The member must report the conflict and wait, without serving. Returns its log, and kills it.
+pub async fn must_wait(cluster: &mut Cluster, member: usize) -> String {
+    for line in [OTHER_INCARNATION, "history conflict", "waiting for a quorum"] {
+        eventually(line, || async { cluster.log(member).contains(line).then_some(()) }).await;
+    }
+    let log = cluster.log(member);
+    assert_eq!(cluster.members[member].process().exit_status(), None, "{log}");
+    assert!(!log.contains("ready to serve client requests"), "{log}");
+    cluster.kill(member);
+    log
+}
+
+/// A serving member must report a conflict in its metric and in `rusd status`.
+pub async fn must_report_conflict(cluster: &Cluster, member: usize) {
+    eventually("a reported conflict", || async {
+        cluster.metric(member, "rusd_history_conflicts").await.filter(|peers| *peers > 0.0)?;
+        let mut status = Command::new(rusd());
+        status.args(["status", "--endpoints", &cluster.members[member].client_url()]);
+        let ended = run(status, TEST_TIMEOUT);
+        (ended.code != Some(0) && ended.stdout.contains("History conflict")).then_some(())
+    })
+    .await;
+}
+
+/// Starts members that must stay out. Meanwhile the others keep serving, without an election.
+async fn must_stay_out(cluster: &mut Cluster, which: &[usize], why: &str) {
     let others = (0..cluster.len()).filter(|member| !which.contains(member));
     let clients: Vec<Client> = others.map(|member| cluster.client(member)).collect();
     let before = leadership(cluster).await;
@@ -151,7 +179,10 @@ async fn must_exit_without_disruption(cluster: &mut Cluster, which: &[usize], wh
     which.iter().for_each(|member| cluster.start(*member));
     let end = async {
         for member in which {
-            must_exit(cluster, *member, why).await;
+            match why {
+                OTHER_INCARNATION => drop(must_wait(cluster, *member).await),
+                _ => must_exit(cluster, *member, why).await,
+            }
         }
     };
     let reads = async {
@@ -172,9 +203,9 @@ async fn must_exit_without_disruption(cluster: &mut Cluster, which: &[usize], wh
     written.must_be_at(&clients[0]).await;
 }
 
-/// Old members exit and leave their data untouched: it may be the only copy of the last writes.
+/// Old members wait and leave their data untouched: it may be the only copy of the last writes.
 async fn old_one_returns(cluster: &mut Cluster, which: &[usize]) {
-    must_exit_without_disruption(cluster, which, OTHER_INCARNATION).await;
+    must_stay_out(cluster, which, OTHER_INCARNATION).await;
     for member in which {
         let mark = cluster.members[*member].data_dir.join("member/REMOVED");
         assert!(!mark.exists(), "{mark:?}");
@@ -182,7 +213,7 @@ async fn old_one_returns(cluster: &mut Cluster, which: &[usize]) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_member_with_old_data_exits_and_restored_ones_keep_serving() {
+async fn a_member_with_old_data_waits_and_restored_ones_keep_serving() {
     let mut cluster = Cluster::running(3, &STEADY).await;
     let old: Vec<PathBuf> = cluster.members.iter().map(|member| member.data_dir.clone()).collect();
     let backup = disaster(&mut cluster).await;
@@ -211,7 +242,7 @@ async fn an_old_member_cannot_remove_a_restored_one() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_old_member_of_a_rebootstrapped_cluster_exits() {
+async fn an_old_member_of_a_rebootstrapped_cluster_waits() {
     let mut cluster = Cluster::running(3, &STEADY).await;
     disaster(&mut cluster).await;
     for member in [0, 1] {
@@ -225,7 +256,7 @@ async fn an_old_member_of_a_rebootstrapped_cluster_exits() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn two_old_members_of_five_exit_too() {
+async fn two_old_members_of_five_wait_too() {
     let mut cluster = Cluster::running(5, &STEADY).await;
     let backup = disaster(&mut cluster).await;
     restored(&mut cluster, &[0, 1, 2], &backup).await;
@@ -234,7 +265,7 @@ async fn two_old_members_of_five_exit_too() {
 
 /// With one old and one restored member, it is undecided which incarnation survives.
 #[tokio::test(flavor = "multi_thread")]
-async fn no_member_exits_before_a_quorum_is_restored() {
+async fn no_member_serves_before_a_quorum_is_restored() {
     let mut cluster = Cluster::running(3, &QUICK).await;
     let backup = disaster(&mut cluster).await;
     cluster.start(2);
@@ -249,7 +280,7 @@ async fn no_member_exits_before_a_quorum_is_restored() {
         assert_eq!(cluster.members[member].process().exit_status(), None, "m{member}");
     }
     cluster.start(1);
-    must_exit(&mut cluster, 2, OTHER_INCARNATION).await;
+    must_wait(&mut cluster, 2).await;
     cluster.wait_all().await;
     must_have(&cluster, &[0, 1], &["kept"]).await;
     must_lack(&cluster, &[0, 1], "lost").await;
@@ -265,7 +296,7 @@ async fn restored_ones_that_start_together_with_an_old_one_find_each_other() {
         cluster.kill(0);
         cluster.kill(1);
         order.into_iter().for_each(|member| cluster.start(member));
-        must_exit(&mut cluster, 2, OTHER_INCARNATION).await;
+        must_wait(&mut cluster, 2).await;
         cluster.wait_all().await;
         must_have(&cluster, &[0, 1], &["kept", "new"]).await;
     }
@@ -316,7 +347,7 @@ async fn empty_members_take_the_backup_from_one_that_starts_after_them() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_member_restored_from_another_backup_exits() {
+async fn a_member_restored_from_another_backup_waits() {
     let mut cluster = Cluster::running(3, &QUICK).await;
     put(&cluster, 0, "deleted").await;
     let older = save(&cluster, "older.db");
@@ -326,7 +357,7 @@ async fn a_member_restored_from_another_backup_exits() {
         restore(&mut cluster, member, backup, rusd());
     }
     cluster.start_all();
-    must_exit(&mut cluster, 2, OTHER_INCARNATION).await;
+    must_wait(&mut cluster, 2).await;
     cluster.wait_all().await;
     must_have(&cluster, &[0, 1], &["kept"]).await;
     must_lack(&cluster, &[0, 1], "deleted").await;
@@ -366,8 +397,11 @@ async fn forced_by_mistake(which: impl FnOnce(usize) -> usize) {
     others.iter().for_each(|member| cluster.resume(*member));
     put(&cluster, others[0], "together").await;
     for member in others {
-        cluster.members[member].process().wait_line(FORKED).await;
+        let marker = cluster.members[member].data_dir.join("member/FORKED");
+        eventually("a record of the fork", || async { marker.exists().then_some(()) }).await;
     }
+    must_report_conflict(&cluster, forced).await;
+    must_report_conflict(&cluster, others[0]).await;
     // The forced member's membership gets a higher index than any entry of the others.
     let theirs = retry("a status", || async { cluster.client(others[0]).status().await }).await;
     loop {
@@ -418,9 +452,7 @@ async fn a_rolled_back_member_exits_until_it_is_replaced() {
     let (data_dir, image) =
         (cluster.members[follower].data_dir.clone(), cluster.root().join("image"));
     cluster.kill(follower);
-    let mut copy = Command::new("cp");
-    copy.arg("-r").args([&data_dir, &image]);
-    assert_eq!(run(copy, TEST_TIMEOUT).code, Some(0));
+    copy(&data_dir, &image);
     cluster.start(follower);
     cluster.wait_ready(follower).await;
     for _ in 0..100 {
@@ -431,11 +463,11 @@ async fn a_rolled_back_member_exits_until_it_is_replaced() {
     fs::remove_dir_all(&data_dir).expect("it was there");
     fs::rename(&image, &data_dir).expect("it was copied");
 
-    must_exit_without_disruption(&mut cluster, &[follower], ROLLED_BACK).await;
-    must_exit_without_disruption(&mut cluster, &[follower], ROLLED_BACK).await;
+    must_stay_out(&mut cluster, &[follower], ROLLED_BACK).await;
+    must_stay_out(&mut cluster, &[follower], ROLLED_BACK).await;
     // The new leader doesn't know what this member had acknowledged.
     move_leader(&cluster).await;
-    must_exit_without_disruption(&mut cluster, &[follower], ROLLED_BACK).await;
+    must_stay_out(&mut cluster, &[follower], ROLLED_BACK).await;
     replace(&mut cluster, follower).await;
     must_have(&cluster, &[0, 1, 2], &["kept", "forgotten"]).await;
 }

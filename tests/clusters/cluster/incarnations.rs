@@ -1,11 +1,12 @@
 //! Split-brain prevention: a cluster is bootstrapped again with the same ids. The two incarnations
-//! never merge, and only one serves.
+//! never merge, and only a lone voter yields.
 
 use crate::cluster::histories::{
-    OTHER_INCARNATION, STEADY, disaster, must_exit, must_have, put, restore, restored, save,
+    STEADY, copy, disaster, must_exit, must_have, must_report_conflict, must_wait, put, restore,
+    restored, save,
 };
 use rusd_testkit::cluster::Cluster;
-use rusd_testkit::operator::{QUICK, grow, retry, wait_equal};
+use rusd_testkit::operator::{QUICK, grow, id_of, remove_with_retry, retry, wait_equal};
 use rusd_testkit::{eventually, rusd};
 use std::fs;
 
@@ -90,8 +91,7 @@ async fn a_member_that_was_restored_alone_yields_to_the_majority() {
     must_exit(&mut cluster, 0, SPLIT_BRAIN).await;
 }
 
-/// A member that has just started still names its former leader. It comes from a restore, and so
-/// would take precedence if it had a quorum.
+/// A member that has just started still names its former leader.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_lone_old_follower_stops_no_cluster() {
     let mut cluster = Cluster::running(3, &STEADY).await;
@@ -105,7 +105,7 @@ async fn a_lone_old_follower_stops_no_cluster() {
     put(&cluster, others[0], "new").await;
     must_have(&cluster, &others, &["new"]).await;
     cluster.start(old);
-    must_exit(&mut cluster, old, OTHER_INCARNATION).await;
+    must_wait(&mut cluster, old).await;
     must_have(&cluster, &others, &["new"]).await;
 }
 
@@ -136,28 +136,61 @@ async fn two_bootstraps_do_not_merge() {
     }
 }
 
-/// m1 misses m2's first start, so it accepts the wiped m2 as new. Both sides then have different
-/// entries at the same terms and indexes.
+/// The retired hosts are a majority of the initial members, and more than the real cluster has.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_log_that_has_forked_does_not_merge() {
-    let mut cluster = Cluster::prepare(3, &STEADY);
-    [0, 1].into_iter().for_each(|member| cluster.start(member));
+async fn removed_members_that_bootstrap_again_stop_nobody() {
+    let mut cluster = Cluster::running(5, &QUICK).await;
+    for member in 2..5 {
+        let id = id_of(&cluster, 0, member).await;
+        wipe(&mut cluster, member);
+        remove_with_retry(&cluster, 0, id).await;
+    }
     put(&cluster, 0, "kept").await;
-    put(&cluster, 1, "kept").await;
-    wait_equal(&cluster, &[0, 1]).await;
-    [0, 1].into_iter().for_each(|member| cluster.kill(member));
-    for (old, key) in [(0, "first"), (1, "second")] {
-        [old, 2].into_iter().for_each(|member| cluster.start(member));
-        put(&cluster, 2, key).await;
-        wait_equal(&cluster, &[old, 2]).await;
-        if old == 0 {
-            cluster.kill(old);
-            wipe(&mut cluster, 2);
+    (0..2).for_each(|member| cluster.kill(member));
+    (2..5).for_each(|member| cluster.start(member));
+    cluster.wait_all().await;
+    (0..2).for_each(|member| cluster.start(member));
+    for member in [0, 2] {
+        must_report_conflict(&cluster, member).await;
+    }
+    put(&cluster, 2, "theirs").await;
+    put(&cluster, 0, "since").await;
+    must_have(&cluster, &[0, 1], &["kept", "since"]).await;
+    (2..5).for_each(|member| cluster.kill(member));
+    eventually("the end of the conflict", || async {
+        cluster.metric(0, "rusd_history_conflicts").await.filter(|peers| *peers == 0.0)
+    })
+    .await;
+}
+
+/// They have a leader, a later term and a longer log than the member that has removed them.
+#[tokio::test(flavor = "multi_thread")]
+async fn removed_members_that_return_from_a_backup_stop_at_first_contact() {
+    let mut cluster = Cluster::running(3, &QUICK).await;
+    let ids = [id_of(&cluster, 0, 1).await, id_of(&cluster, 0, 2).await];
+    let backup = cluster.root().join("backup");
+    (1..3).for_each(|member| cluster.kill(member));
+    copy(&cluster.members[1].data_dir, &backup);
+    cluster.start(1);
+    remove_with_retry(&cluster, 0, ids[1]).await;
+    remove_with_retry(&cluster, 0, ids[0]).await;
+    put(&cluster, 0, "kept").await;
+    (0..2).for_each(|member| cluster.kill(member));
+    cluster.members[1].data_dir = backup;
+    for _ in 0..2 {
+        for member in 1..3 {
+            cluster.kill(member);
+            cluster.start(member);
+        }
+        for _ in 0..10 {
+            put(&cluster, 1, "stale").await;
         }
     }
     cluster.start(0);
-    must_exit(&mut cluster, 0, OTHER_INCARNATION).await;
-    must_have(&cluster, &[1, 2], &["kept", "second"]).await;
+    for member in 1..3 {
+        assert_eq!(cluster.members[member].process().wait().await.code(), Some(0));
+    }
+    must_have(&cluster, &[0], &["kept"]).await;
 }
 
 /// As on hosts where the Debian package has started a member before it was configured.

@@ -25,7 +25,7 @@ pub enum Kind {
 }
 
 const SHORT: Duration = Duration::from_secs(2);
-/// Logged by a member that exits because its data is from another cluster incarnation.
+/// Logged by a member that waits because its data is from another cluster incarnation.
 const OTHER_INCARNATION: &str = "another history of this cluster";
 /// Logged by a member that waits because its cluster was restored under another id.
 const OTHER_CLUSTER: &str = "it belongs to another cluster";
@@ -78,10 +78,9 @@ pub async fn restore_cluster(
     }
 }
 
-/// Waits until a member with old data is fenced. If the membership has changed since bootstrap, the
-/// restored cluster has another id, and the member waits for its own cluster, as etcd does.
-/// Otherwise it exits.
-async fn wait_fenced(world: &mut World, seat: usize) {
+/// Waits until a member with old data says that it cannot serve. If the membership has changed
+/// since bootstrap, the restored cluster has another id.
+async fn wait_fenced(world: &World, seat: usize) {
     let found = || {
         std::future::ready(
             [OTHER_INCARNATION, OTHER_CLUSTER]
@@ -89,9 +88,7 @@ async fn wait_fenced(world: &mut World, seat: usize) {
                 .find(|message| world.cluster.log(seat).contains(message)),
         )
     };
-    if eventually("a member that knows its data to be old", found).await == OTHER_INCARNATION {
-        world.cluster.members[seat].process().wait().await;
-    }
+    eventually("a member that knows its data to be old", found).await;
     let log = world.cluster.log(seat);
     assert!(!log.contains("ready to serve client requests"), "m{seat} serves old data:\n{log}");
 }

@@ -19,7 +19,8 @@ async fn must_leave(cluster: &mut Cluster, member: usize) -> Duration {
     assert_eq!(status.code(), Some(0), "{log}");
     assert!(
         log.contains(REMOVED_MESSAGE)
-            && log.contains("data-dir used by this member must be removed"),
+            && log.contains("move it aside")
+            && log.contains("\"revision\":"),
         "{log}"
     );
     cluster.kill(member);
@@ -43,6 +44,7 @@ async fn a_removed_member_goes_and_never_returns() {
     cluster.start(victim);
     assert_eq!(cluster.members[victim].process().wait().await.code(), Some(1));
     assert!(cluster.log(victim).contains(REMOVED_MESSAGE));
+    assert!(cluster.log(victim).contains("\"revision\":1"), "{}", cluster.log(victim));
     cluster.kill(victim);
 
     // A new member at the same address gets another id, and needs an empty data dir.

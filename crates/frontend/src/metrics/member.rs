@@ -59,6 +59,11 @@ pub(super) fn read(page: &mut Page, server: &Server) {
         "The current revision of auth store.",
         server.state.auth_revision() as f64,
     );
+    page.gauge(
+        "rusd_history_conflicts",
+        "The number of peers whose data belong to another history of this cluster.",
+        server.consensus.links().conflicts.peers().len() as f64,
+    );
     certificates(page, server);
     backups(page, server);
     super::continuous::read(page, server);

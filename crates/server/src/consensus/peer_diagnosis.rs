@@ -12,9 +12,13 @@
 
 use crate::Server;
 use futures::future::join_all;
+use rusd_identity::bootstrap::other_incarnation;
 use rusd_identity::remote::{self, PeerHttpError};
 use rusd_network::cause::innermost;
-use rusd_network::membership::Verdict;
+use rusd_network::membership::{Standing, Verdict};
+use rusd_network::tick;
+use rusd_storage::cluster::Origin;
+use rusd_storage::progress::LogBackoff;
 use rusd_transport::{DialError, Dialer, port_is_open};
 use std::io::ErrorKind;
 use std::time::Duration;
@@ -65,6 +69,35 @@ pub async fn describe(server: &Server, ids: &[u64]) -> String {
     let mut descriptions = join_all(each).await;
     descriptions.sort_unstable();
     descriptions.join("; ")
+}
+
+/// Logs the peers that hold another history, with a growing interval for as long as there are any.
+pub async fn log_conflicts(server: &Server) {
+    let conflicts = &server.consensus.links().conflicts;
+    loop {
+        conflicts.changed().await;
+        let mut reminder = LogBackoff::after(0);
+        while let peers @ [_, ..] = &conflicts.peers()[..] {
+            if reminder.is_due() {
+                let names: Vec<String> = peers.iter().map(|id| name(server, *id)).collect();
+                let text = other_incarnation(server.identity.member_id, &names.join(", "));
+                tracing::error!(revision = server.state.store().revision(), "{text}");
+            }
+            tick::next().await;
+        }
+    }
+}
+
+/// Whether no leader can be elected without the unreachable voters, because this member or one that
+/// votes for it has not joined.
+pub fn needs_all_voters(server: &Server) -> bool {
+    let links = server.consensus.links();
+    let is_new = links.roster.follows() != Origin::NONE
+        || (server.config.join_existing && links.roster.standing() != Standing::Joined);
+    // The longest pause between two campaigns.
+    let period = links.timeouts.election * 2 + links.timeouts.round_trip;
+    server.consensus.status().leader == 0
+        && (is_new || links.contact.unjoined_vote.is_within(period))
 }
 
 /// Probes each URL and describes the result.

@@ -11,7 +11,7 @@
 
 use super::peer_diagnosis;
 use crate::Server;
-use rusd_network::tick;
+use rusd_network::{UNJOINED_VOTER, tick};
 use rusd_storage::progress::{LogBackoff, format_duration};
 use std::time::{Duration, Instant};
 
@@ -57,7 +57,7 @@ fn reachability(server: &Server) -> VoterReachability {
 async fn is_lost(server: &Server, reach: &VoterReachability) -> bool {
     // A new member may hear from its leader before it knows any voter.
     if reach.has_quorum() || reach.voters == 0 {
-        return false;
+        return !reach.missing.is_empty() && peer_diagnosis::needs_all_voters(server);
     }
     let leader = server.consensus.status().leader;
     leader == 0 || leader == server.consensus.member_id() || !server.read.has_quorum().await
@@ -111,7 +111,8 @@ async fn log_until_restored(server: &Server, first: VoterReachability) {
 
 fn log_loss(server: &Server, reach: &VoterReachability) {
     let (reachable, voters, needed) = (reach.reachable(), reach.voters, reach.needed());
-    if reach.has_quorum() {
+    if reach.has_quorum() && (reach.missing.is_empty() || !peer_diagnosis::needs_all_voters(server))
+    {
         return tracing::warn!(
             "{reachable} of {voters} voters reachable again; waiting for a leader election"
         );
@@ -129,6 +130,9 @@ fn log_loss(server: &Server, reach: &VoterReachability) {
         }
     });
     let missing = missing.collect::<Vec<_>>().join("; ");
+    if reach.has_quorum() {
+        return tracing::warn!(missing, "{UNJOINED_VOTER}");
+    }
     tracing::warn!(
         missing,
         "quorum lost, no majority: {reachable} of {voters} voters reachable, {needed} needed to \

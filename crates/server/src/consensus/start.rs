@@ -87,6 +87,10 @@ impl Consensus {
             state_machine,
         );
         let raft = raft.await.map_err(|error| StartError::Storage(error.to_string()))?;
+        let metrics = raft.server_metrics();
+        links.voters.get_or_init(|| {
+            Box::new(move || metrics.borrow_watched().membership_config.voter_ids().collect())
+        });
         let first = view_of(&raft.server_metrics().borrow_watched(), Instant::now());
         let leader = watch::Sender::new(first.leader);
         let turnover = LeaderChange::new(leader.subscribe(), waiters.watch_applied_term());

@@ -95,12 +95,11 @@ impl Consensus {
                 let RaftStatus { leader, term, .. } = self.status();
                 logger.log_changes(self.member_id, leader, term);
                 // After a restart a member briefly reports its former leader without having heard
-                // from it. That must not count, because peers use this number for fencing.
+                // from it. That must not count, because peers use it for fencing.
                 let serves = leader == self.member_id
                     || (leader != 0
                         && self.links.contact.leader.is_within(self.timeouts().election));
-                let serving_voters = if serves { self.raft.voter_ids().count() as u64 } else { 0 };
-                self.links.serving_voters.store(serving_voters, Ordering::Relaxed);
+                self.links.is_serving.store(serves, Ordering::Relaxed);
                 self.leader_cache.live_leader.store(leader, Ordering::Release);
                 if self.believed_leader() != leader {
                     // Another leader was elected meanwhile.

@@ -501,7 +501,8 @@ pub mod change_member {
         #[prost(message, tag = "4")]
         Update(super::MemberRecord),
         /// Permanently removes all other members and makes this one a voter (--force-new-cluster). The
-        /// surviving member appends this to its own log; it is never proposed.
+        /// surviving member appends this to its own log; it is never proposed. The proposal's
+        /// `origin`, unless it is 0, becomes the incarnation id.
         #[prost(uint64, tag = "5")]
         KeepOnly(u64),
     }

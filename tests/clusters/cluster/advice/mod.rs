@@ -6,7 +6,9 @@ mod obey;
 mod table;
 
 use crate::cluster::corruption::altered_cluster;
-use crate::cluster::histories::{STEADY, disaster, move_leader, must_have, put, restored, save};
+use crate::cluster::histories::{
+    STEADY, copy, disaster, move_leader, must_have, must_wait, put, restored, save,
+};
 use obey::obey;
 use rusd_testkit::client::{Client, etcdctl};
 use rusd_testkit::cluster::Cluster;
@@ -27,8 +29,7 @@ async fn log_of_failed_start(cluster: &mut Cluster, member: usize) -> String {
     let status = cluster.members[member].process().wait().await;
     let log = cluster.log(member);
     // Removal isn't a failure, so the exit code is 0.
-    let expected =
-        if log.contains("\"data-dir used by this member must be removed\"") { 0 } else { 1 };
+    let expected = if log.contains("\"server error\"") { 0 } else { 1 };
     assert_eq!(status.code(), Some(expected), "{log}");
     cluster.kill(member);
     log
@@ -137,7 +138,7 @@ async fn a_removed_member_comes_back() {
     assert!(cluster.log(2).contains("To rejoin"), "{}", cluster.log(2));
     cluster.kill(2);
     let logged = log_of_failed_start(&mut cluster, 2).await;
-    assert!(logged.contains("data-dir used by this member must be removed"), "{logged}");
+    assert!(logged.contains("move it aside"), "{logged}");
     obey(&mut cluster, 2, &[0, 1], &logged).await;
     healthy(&cluster, &[0, 1, 2]).await;
 }
@@ -282,17 +283,17 @@ async fn two_incarnations(theirs: bool) {
     let mut cluster = Cluster::running(3, &STEADY).await;
     let backup = disaster(&mut cluster).await;
     restored(&mut cluster, &[0, 1], &backup).await;
-    let logged = log_of_failed_start(&mut cluster, 2).await;
+    cluster.start(2);
+    let logged = must_wait(&mut cluster, 2).await;
     if theirs {
-        assert!(
-            logged.contains("If theirs are, keep a copy of this data dir, and replace it"),
-            "{logged}"
-        );
+        assert!(logged.contains("If theirs are, stop this member, replace it"), "{logged}");
         obey(&mut cluster, 2, &[0, 1], &logged).await;
         return healthy(&cluster, &[0, 1, 2]).await;
     }
     assert!(
-        logged.contains("stop the others and start this member with --force-new-cluster"),
+        logged.contains(
+            "stop the others; only if no quorum is left, start this member with --force-new-cluster"
+        ),
         "{logged}"
     );
     (0..2).for_each(|member| cluster.kill(member));
@@ -311,13 +312,6 @@ async fn of_two_histories_the_restored_one_goes_on() {
 #[tokio::test(flavor = "multi_thread")]
 async fn of_two_histories_the_old_one_goes_on() {
     two_incarnations(false).await;
-}
-
-fn copy(from: &Path, to: &Path) {
-    let _ = fs::remove_dir_all(to);
-    let mut copy = Command::new("cp");
-    copy.arg("-r").args([from, to]);
-    assert_eq!(run(copy, TEST_TIMEOUT).code, Some(0));
 }
 
 /// The last surviving member has a rolled-back disk. The marker file that blocks its start explains

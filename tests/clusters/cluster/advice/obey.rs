@@ -52,6 +52,7 @@ async fn execute(cluster: &Cluster, member: usize, others: &[usize], command: &s
 /// empty data dir and its original flags.
 pub async fn obey(cluster: &mut Cluster, member: usize, others: &[usize], message: &str) {
     assert!(message.contains("with an empty data dir"), "{message}");
+    assert!(message.contains("aside"), "{message}");
     let (now, later): (Vec<&str>, Vec<&str>) =
         commands(message).into_iter().partition(|command| command.starts_with("rusd "));
     assert!(!now.is_empty(), "{message}");

@@ -27,8 +27,8 @@ const FOLLOWED: &[(&str, &str)] = &[
         "clusters/cluster/advice/mod.rs a_removed_member_comes_back",
     ),
     (
-        "data-dir used by this member must be removed",
-        "clusters/cluster/advice/mod.rs a_removed_member_comes_back",
+        "Start the missing voters",
+        "clusters/cluster/voters.rs a_replacement_that_starts_after_a_second_failure_needs_the_leader",
     ),
     (
         "found data inconsistency with peers",
@@ -101,7 +101,7 @@ const FOLLOWED: &[(&str, &str)] = &[
     ),
     (
         "Stop those whose data should not be used",
-        "clusters/cluster/histories.rs a_member_restored_from_another_backup_exits",
+        "clusters/cluster/histories.rs a_member_restored_from_another_backup_waits",
     ),
     (
         "and the leader has others in their place",
@@ -327,10 +327,23 @@ fn texts(source: &str) -> Vec<String> {
 
 /// All server messages that advise an action.
 fn remedies() -> Vec<(String, String)> {
-    let (mut found, mut open) = (Vec::new(), CRATES.map(|folder| root().join(folder)).to_vec());
+    let mut all = messages(&CRATES, &OTHER_TEXTS);
+    all.retain(|(_, text)| {
+        let small = text.to_lowercase();
+        small.contains(' ')
+            && REMEDY_PHRASES.iter().any(|word| small.contains(word))
+            && !FACTS.iter().any(|fact| text.contains(fact))
+    });
+    all
+}
+
+/// The string literals below `folders`, each with its file.
+fn messages(folders: &[&str], except: &[&str]) -> Vec<(String, String)> {
+    let mut found = Vec::new();
+    let mut open: Vec<_> = folders.iter().map(|folder| root().join(folder)).collect();
     while let Some(path) = open.pop() {
         let name = path.strip_prefix(root()).expect("it is below").display().to_string();
-        if OTHER_TEXTS.iter().any(|other| name.starts_with(other)) || name.contains("/tests") {
+        if except.iter().any(|other| name.starts_with(other)) || name.contains("/tests") {
             continue;
         }
         if path.is_dir() {
@@ -339,13 +352,7 @@ fn remedies() -> Vec<(String, String)> {
             );
         } else if name.ends_with(".rs") {
             let all = texts(&std::fs::read_to_string(&path).expect("it reads"));
-            let is_remedy = |text: &String| {
-                let small = text.to_lowercase();
-                small.contains(' ')
-                    && REMEDY_PHRASES.iter().any(|word| small.contains(word))
-                    && !FACTS.iter().any(|fact| text.contains(fact))
-            };
-            found.extend(all.into_iter().filter(is_remedy).map(|text| (name.clone(), text)));
+            found.extend(all.into_iter().map(|text| (name.clone(), text)));
         }
     }
     found
@@ -376,7 +383,22 @@ fn each_advice_is_followed_by_a_test() {
     }
 }
 
-/// A remedy that deletes data must first ask whether the disk is mounted.
+/// No member can know what other disks hold.
+#[test]
+fn no_message_advises_deleting_data() {
+    let mut phrases = vec!["must be removed".to_owned(), "rm -r".to_owned()];
+    for verb in ["delete", "remove", "wipe", "erase", "empty"] {
+        for owner in ["its", "the", "this", "that", "their"] {
+            let things = ["data dir", "data-dir", "volume", "directory"];
+            phrases.extend(things.map(|thing| format!("{verb} {owner} {thing}")));
+        }
+    }
+    let mut found = messages(&[&CRATES[..], &["ctl/src"]].concat(), &[]);
+    found.retain(|(_, text)| phrases.iter().any(|phrase| text.to_lowercase().contains(phrase)));
+    assert_eq!(found, [], "say to move it aside");
+}
+
+/// A remedy that gives up data must first ask whether the disk is mounted.
 #[test]
 fn remedies_check_the_mount_before_deleting_data() {
     let sentences = remedies();
