@@ -24,7 +24,7 @@ pub enum BootstrapError {
     #[error(
         "{} belongs to an etcd whose database is missing; nothing was touched. Check that its \
          disk is mounted. If the database is lost, restore a snapshot to an empty --data-dir, or \
-         choose another --data-dir for a new member", .0.display()
+         move this WAL aside for a new member", .0.display()
     )]
     EtcdDatabaseMissing(PathBuf),
     #[error("invalid datadir {}; a v2 proxy directory exists", .0.display())]
@@ -210,8 +210,8 @@ pub fn corrupt(id: u64) -> String {
 }
 
 /// How to begin again, after a canary has lost its data.
-pub const RESTART_ADVICE: &str = "Remove the canary with `etcdctl member remove`, delete its data \
-     dir, and add it again as a learner";
+pub const RESTART_ADVICE: &str = "Remove the canary with `etcdctl member remove`, move its data \
+     dir aside, and add it again as a learner";
 
 /// Why a member must not run as a canary, or only as one.
 #[derive(Clone, Debug, thiserror::Error)]
