@@ -7,12 +7,13 @@ use crate::client::{Client, Deadline, RpcError, method};
 use crate::exit::{Exit, FAILED, Outcome, fail};
 use crate::native::{NativeCommand, USAGE_ERROR};
 use crate::pb::limits::{ListRequest, ListResponse};
-use crate::pb::{SnapshotRequest, SnapshotResponse};
+use crate::pb::{HashKvRequest, HashKvResponse, SnapshotRequest, SnapshotResponse};
 use crate::print::stdout;
 use crate::status::local::is_given;
 use crate::status::{
     Cluster, Inspector, LocalConnection, Member, PROBE_TIMEOUT, Role, inspect_cluster,
 };
+use futures::future::{join_all, try_join_all};
 use rusd_gocompat::escape_unprintable;
 use rusd_health::EtcdQuota;
 use std::collections::BTreeSet;
@@ -20,6 +21,8 @@ use std::error::Error;
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStringExt;
 use std::path::PathBuf;
+use std::time::Duration;
+use tokio::time::{Instant, timeout};
 
 const VERSIONS: [&str; 3] = ["3.5", "3.6", "3.7"];
 /// The two WAL segments that etcd preallocates.
@@ -33,12 +36,12 @@ static TO_ETCD: Command = Command {
     details: "IDs, term, vote, revisions, leases and users are kept, so clients resume their \
         watches. Run --check while the cluster serves. Then, host by host and with the same \
         version: stop rusd, convert, and start etcd. Converted members serve once they are a \
-        quorum.\n\n\
+        quorum. The same steps give up a migration from etcd at any point.\n\n\
         etcd's files are verified before they replace rusd's, which are kept as member.rusd. \
         After an interruption, repeat the command.\n\n\
         --check uses the member on this host unless endpoints are given, and needs the root \
         role. For a stopped member it reads the data directory. It exits with 1 if something \
-        stands in the way.",
+        stands in the way, or could not be checked.",
     examples: "rusd to-etcd --version=3.6 --check\n\
         rusd to-etcd --version=3.6 --data-dir=/var/lib/etcd/default",
     flags: &[
@@ -77,6 +80,19 @@ pub struct Request {
     pub data_dir: Option<PathBuf>,
     /// etcd's `--wal-dir`.
     pub wal_dir: Option<PathBuf>,
+    /// The term in which the other members were seen to serve as etcd; otherwise 0.
+    pub etcd_term: u64,
+}
+
+/// The other members of a stopped member's cluster.
+#[derive(Debug)]
+pub struct Peers {
+    /// The ID of the cluster.
+    pub cluster_id: u64,
+    /// The ID of the stopped member.
+    pub member_id: u64,
+    /// Their client URLs.
+    pub urls: Vec<String>,
 }
 
 /// The command's output. Its sentences have no final period.
@@ -88,6 +104,10 @@ pub struct Report {
     pub obstacles: Vec<String>,
     /// Flags that rusd may keep until it stops, but etcd must not get.
     pub flags: Vec<String>,
+    /// The ID of the member whose directories were examined.
+    pub member: Option<u64>,
+    /// Set if an obstacle is gone once these serve as etcd.
+    pub peers: Option<Peers>,
 }
 
 impl Report {
@@ -110,13 +130,23 @@ impl Report {
 
     /// Adds an obstacle if `member` has too little space for a database of this size.
     pub fn check_disk(&mut self, member: &str, free_bytes: Option<u64>, database_bytes: u64) {
-        let lacking = free_bytes.map_or(0, |free| disk_bytes(database_bytes).saturating_sub(free));
+        let Some(free_bytes) = free_bytes else {
+            return self.add_unknown(&format!("the free disk space of {member}"));
+        };
+        let lacking = disk_bytes(database_bytes).saturating_sub(free_bytes);
         if lacking > 0 {
             self.obstacles.push(format!(
                 "{member} has too little disk space. Free {} MiB there, or compact the history",
                 lacking.div_ceil(1 << 20)
             ));
         }
+    }
+
+    fn add_unknown(&mut self, what: &str) {
+        self.obstacles.push(format!(
+            "{what} could not be checked. See `rusd status`, or repeat with a longer \
+             --command-timeout"
+        ));
     }
 }
 
@@ -135,12 +165,18 @@ pub fn command(on_files: OnFiles, find_member: FindMember) -> NativeCommand {
 }
 
 async fn run(mut call: Invocation, on_files: OnFiles, find_member: FindMember) -> Outcome {
-    let request = request(&call)?;
+    let mut request = request(&call)?;
     let is_check = request.action == Action::Check;
-    let of_files = match request.data_dir {
+    let mut of_files = match request.data_dir {
         Some(_) => on_files(&request).or_else(|error| fail(FAILED, error))?,
         None => None,
     };
+    if let Some(peers) = of_files.as_mut().and_then(|report| report.peers.take())
+        && let Some(term) = etcd_term(&mut call, &peers).await?
+    {
+        request.etcd_term = term;
+        of_files = on_files(&request).or_else(|error| fail(FAILED, error))?;
+    }
     let is_online = of_files.is_none() || (is_check && call.flags.is_set("endpoints"));
     let mut report = of_files.unwrap_or_default();
     if is_online {
@@ -151,8 +187,15 @@ async fn run(mut call: Invocation, on_files: OnFiles, find_member: FindMember) -
             connection.apply(&mut call);
         }
         check_cluster(call, &request.version, &mut report).await?;
+    } else if is_check {
+        report
+            .lines
+            .push("This check covers the data directory, not flags or other members".into());
     }
-    let Report { mut lines, obstacles, flags } = report;
+    let Report { mut lines, obstacles, flags, .. } = report;
+    if !is_check && !obstacles.is_empty() {
+        return fail(FAILED, obstacles.join("\n"));
+    }
     lines.extend(obstacles.iter().map(|obstacle| format!("In the way: {obstacle}")));
     if is_check && obstacles.is_empty() {
         lines.push(if flags.is_empty() {
@@ -199,7 +242,32 @@ fn request(call: &Invocation) -> Outcome<Request> {
     if action != Action::Check && data_dir.is_none() {
         return fail(USAGE_ERROR, "neither --data-dir nor ETCD_DATA_DIR is set");
     }
-    Ok(Request { action, version, data_dir, wal_dir: path("wal-dir", "ETCD_WAL_DIR") })
+    Ok(Request {
+        action,
+        version,
+        data_dir,
+        wal_dir: path("wal-dir", "ETCD_WAL_DIR"),
+        etcd_term: 0,
+    })
+}
+
+/// Returns the term of a peer that runs etcd, has a quorum, and lists the stopped member.
+async fn etcd_term(call: &mut Invocation, peers: &Peers) -> Outcome<Option<u64>> {
+    let settings = call.settings().await?;
+    let limit = settings.command_timeout;
+    let inspector = &Inspector::new(settings, limit)?;
+    let terms = peers.urls.chunks(1).map(|url| async move {
+        let seen = inspector.inspect(url).await.ok()?;
+        let mut peer = Member::default();
+        peer.read_metrics(&seen.page);
+        // A read that begins later proves that this term, or a later one, has a committed entry.
+        let term = seen.status.ok()?.raft_term;
+        let client = seen.client.filter(|_| peer.program == Some("etcd"))?;
+        let listed = timeout(limit, client.members(true, None)).await.ok()?.ok()?;
+        let is_listed = listed.members.iter().any(|member| member.id == peers.member_id);
+        (is_listed && listed.header?.cluster_id == peers.cluster_id).then_some(term)
+    });
+    Ok(join_all(terms).await.into_iter().flatten().max())
 }
 
 async fn check_cluster(mut call: Invocation, version: &str, report: &mut Report) -> Outcome {
@@ -209,10 +277,23 @@ async fn check_cluster(mut call: Invocation, version: &str, report: &mut Report)
     let inspector = Inspector::new(settings.clone(), timeout)?;
     let cluster = inspect_cluster(&inspector).await?;
     check_members(&cluster, report);
+    check_coverage(&cluster, report);
+    match have_equal_data(&inspector, &cluster, settings.command_timeout).await {
+        Some(true) => {}
+        Some(false) => report.obstacles.push(
+            "the members' data differ. Replace the one that `rusd status` or `etcdctl endpoint \
+             hashkv --cluster` singles out"
+                .into(),
+        ),
+        None => report.add_unknown("the members' hashes"),
+    }
     let remaining = || cluster.members.iter().filter(|member| member.program != Some("etcd"));
     let voters = remaining().filter(|member| member.is_reachable() && member.is_voter);
     let newest = voters.max_by_key(|member| member.raft_applied_index);
     let Some(endpoint) = newest.and_then(|member| member.endpoint.as_deref()) else {
+        if remaining().next().is_some() {
+            report.add_unknown("the limits and the size");
+        }
         return Ok(());
     };
     let measured =
@@ -237,7 +318,9 @@ async fn check_cluster(mut call: Invocation, version: &str, report: &mut Report)
     }
     report.add_needs(version, bytes, cluster.members.iter().filter(|it| !it.is_voter).count());
     let quota = EtcdQuota::for_snapshot(bytes).bytes();
-    for Member { name, disk_free_bytes, quota_bytes, .. } in remaining() {
+    for Member { name, disk_free_bytes, quota_bytes, .. } in
+        remaining().filter(|it| it.is_reachable())
+    {
         report.check_disk(name, *disk_free_bytes, bytes);
         if quota_bytes.is_some_and(|own| own < quota) {
             report.obstacles.push(format!(
@@ -247,6 +330,63 @@ async fn check_cluster(mut call: Invocation, version: &str, report: &mut Report)
         }
     }
     Ok(())
+}
+
+/// Compares the hashes of rusd's voters that respond. `None` if they can't be compared.
+async fn have_equal_data(
+    inspector: &Inspector,
+    cluster: &Cluster,
+    limit: Duration,
+) -> Option<bool> {
+    let remaining = || cluster.members.iter().filter(|it| it.program != Some("etcd"));
+    let voters = || remaining().filter(|it| it.is_voter && it.revision.is_some());
+    if voters().count() < 2 {
+        return Some(true);
+    }
+    let compare = |hashes: Vec<((i64, i64), u32)>| {
+        let is_comparable = hashes.windows(2).all(|pair| pair[0].0 == pair[1].0);
+        is_comparable.then(|| hashes.windows(2).all(|pair| pair[0].1 == pair[1].1))
+    };
+    let probed = voters().map(|it| it.hash.map(|it| ((it.compact_revision, it.revision), it.hash)));
+    if let Some(are_equal) = probed.collect::<Option<_>>().and_then(compare) {
+        return Some(are_equal);
+    }
+    // The probe skips large databases. The common revision may be compacted; 0 is the newest.
+    for revision in [voters().filter_map(|it| it.revision).min()?, 0] {
+        let hashes = voters().map(|member| async move {
+            let client = inspector.client(member.endpoint.as_deref().unwrap_or_default()).await?;
+            let deadline = Some(Instant::now() + limit);
+            let found: HashKvResponse =
+                client.call(method::HASH_KV, HashKvRequest { revision }, deadline).await?;
+            Ok::<_, RpcError>(((found.compact_revision, found.hash_revision), found.hash))
+        });
+        if let Some(are_equal) = try_join_all(hashes).await.ok().and_then(compare) {
+            return Some(are_equal);
+        }
+    }
+    None
+}
+
+/// Reports what the probes have not seen.
+fn check_coverage(cluster: &Cluster, report: &mut Report) {
+    if !cluster.is_listed {
+        report.add_unknown("the member list");
+    } else if let Some(id) = report.member.map(|id| format!("{id:x}"))
+        && !cluster.members.iter().any(|member| member.id == id)
+    {
+        let text = format!("the cluster at the endpoints does not list this member, {id}");
+        report.obstacles.push(format!("{text}. Check --endpoints and --data-dir"));
+    }
+    for member in cluster.members.iter().filter(|member| member.is_reachable()) {
+        let name = &member.name;
+        if !member.complaints.is_empty() {
+            report.add_unknown(&format!("{name} ({})", member.complaints.join("; ")));
+        } else if member.is_voter && member.revision.is_none() {
+            report.add_unknown(&format!("the status of {name}"));
+        } else if cluster.has_quorum && !member.has_leader && member.program != Some("etcd") {
+            report.obstacles.push(format!("{name} has no leader; see `rusd status`"));
+        }
+    }
 }
 
 /// Returns the number of limits, and the size of the database, with which a snapshot begins.
@@ -294,13 +434,43 @@ fn check_members(cluster: &Cluster, Report { lines, obstacles, .. }: &mut Report
              it, ending with `etcdctl alarm disarm`"
         ));
     }
-    let hashes = || members.iter().filter_map(|member| member.hash);
-    let ranges = BTreeSet::from_iter(hashes().map(|it| (it.compact_revision, it.revision)));
-    let found = BTreeSet::from_iter(hashes().map(|it| (it.compact_revision, it.revision, it.hash)));
-    if found.len() > ranges.len() {
-        obstacles.push("the members' data differ. Replace the one that `rusd status` names".into());
-    }
     if members.iter().any(|it| it.continuous_backup.is_some() || it.is_backup_failing.is_some()) {
         lines.push("etcd makes no backups by itself: schedule `etcdctl snapshot save`".into());
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn whatever_was_not_seen_is_an_obstacle() {
+        let obstacles = |change: fn(&mut Cluster)| {
+            let member = Member {
+                name: "a".into(),
+                id: "1".into(),
+                role: Role::Leader,
+                is_voter: true,
+                has_leader: true,
+                revision: Some(1),
+                disk_free_bytes: Some(u64::MAX),
+                ..Member::default()
+            };
+            let members = vec![member];
+            let mut cluster =
+                Cluster { members, has_quorum: true, is_listed: true, ..Cluster::default() };
+            change(&mut cluster);
+            let mut report = Report { member: Some(1), ..Report::default() };
+            check_coverage(&cluster, &mut report);
+            report.check_disk("a", cluster.members[0].disk_free_bytes, 0);
+            report.obstacles.concat()
+        };
+        assert_eq!(obstacles(|_| {}), "");
+        assert!(obstacles(|it| it.is_listed = false).contains("the member list"));
+        assert!(obstacles(|it| it.members[0].id = "2".into()).contains("does not list"));
+        assert!(obstacles(|it| it.members[0].revision = None).contains("the status of a"));
+        assert!(obstacles(|it| it.members[0].has_leader = false).contains("a has no leader"));
+        assert!(obstacles(|it| it.members[0].disk_free_bytes = None).contains("disk space of a"));
+        assert!(obstacles(|it| it.members[0].complaints.push("x".into())).contains("a (x)"));
     }
 }

@@ -1,15 +1,18 @@
 //! The parts of `rusd to-etcd` that need this host: the member's files, and its command line.
 
 use super::print_stderr;
-use crate::backup::to_etcd::{Summary, ToEtcd, ToEtcdError};
+use crate::backup::to_etcd::{Obstacle, Summary, ToEtcd, ToEtcdError, check_running};
 use crate::config::flags::{self, LegacyFlag};
 use crate::doctor::RunningMember;
+use crate::identity::{self, bootstrap};
 use rusd_ctl::native::NativeCommand;
 use rusd_ctl::status::LocalConnection;
-use rusd_ctl::to_etcd::{Action, Report, Request};
+use rusd_ctl::to_etcd::{Action, Peers, Report, Request};
 use rusd_storage::engine::free_bytes;
 use rusd_storage::progress::ProgressTracker;
+use rusd_sys::processes::lock_holder;
 use std::error::Error;
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::mpsc::{RecvTimeoutError, channel};
 use std::time::Duration;
@@ -47,7 +50,7 @@ fn on_files(request: &Request) -> Result<Option<Report>, Box<dyn Error>> {
                 }
             }
         });
-        act(&conversion, request.action)
+        act(&conversion, request)
     });
     match report {
         Err(ToEtcdError::InUse(_)) if request.action == Action::Check => Ok(None),
@@ -55,31 +58,46 @@ fn on_files(request: &Request) -> Result<Option<Report>, Box<dyn Error>> {
     }
 }
 
-fn act(conversion: &ToEtcd<'_>, action: Action) -> Result<Report, ToEtcdError> {
+fn act(conversion: &ToEtcd<'_>, request: &Request) -> Result<Report, ToEtcdError> {
     let directory = conversion.data_dir.display();
     let version = conversion.version;
     let only = |line| Ok(Report { lines: vec![line], ..Report::default() });
-    let done = match action {
+    let done = match request.action {
         Action::Undo => {
             let when = if conversion.undo()? { "again" } else { "already" };
             return only(format!("{directory} holds rusd's data {when}. Start rusd"));
         }
-        Action::Check => conversion.check()?.map(|summary| (summary, None)),
-        Action::Convert | Action::Force => {
-            conversion.run()?.map(|(summary, kept)| (summary, Some(kept)))
-        }
+        Action::Check => conversion.check_after(request.etcd_term)?.map(|summary| (summary, None)),
+        Action::Convert | Action::Force => match conversion.run_after(request.etcd_term) {
+            Err(ToEtcdError::Refused(obstacles)) => {
+                return refusal(conversion, request, &obstacles);
+            }
+            done => done?.map(|(summary, kept)| (summary, Some(kept))),
+        },
     };
     let Some((summary, kept)) = done else {
+        // A rusd that waits to take over holds this lock, and a check takes none.
+        if request.action == Action::Check && lock_holder(conversion.data_dir).is_some() {
+            let obstacles = vec![ToEtcdError::InUse(conversion.data_dir.into()).to_string()];
+            return Ok(Report { obstacles, ..Report::default() });
+        }
         return only(format!("{directory} holds etcd's data already"));
     };
     let Summary { owner, revision, entries, database_bytes, obstacles, .. } = summary;
-    let mut report = Report::default();
+    let mut report = refusal(conversion, request, if kept.is_none() { &obstacles } else { &[] })?;
+    report.member = Some(owner.member);
     report.add_needs(version, database_bytes, summary.learners);
     if summary.is_out_of_space {
         report.lines.push("etcd keeps the NOSPACE alarm until `etcdctl alarm disarm`".into());
     }
+    if summary.leaves_members_behind {
+        report.lines.push(
+            "Members that never served as rusd get a snapshot. If one then reports \"too many \
+             requests\", write any key through another member"
+                .into(),
+        );
+    }
     let Some(kept) = kept else {
-        report.obstacles.extend(obstacles.iter().map(ToString::to_string));
         report.check_disk("this member", free_bytes(conversion.data_dir), database_bytes);
         return Ok(report);
     };
@@ -101,6 +119,22 @@ fn act(conversion: &ToEtcd<'_>, action: Action) -> Result<Report, ToEtcdError> {
     Ok(report)
 }
 
+/// Reports the obstacles, and whom to ask if the other members can clear one.
+fn refusal(
+    conversion: &ToEtcd<'_>,
+    request: &Request,
+    obstacles: &[Obstacle],
+) -> Result<Report, ToEtcdError> {
+    let mut report = Report::default();
+    report.obstacles.extend(obstacles.iter().map(ToString::to_string));
+    let is_undecided = obstacles.iter().any(|it| matches!(it, Obstacle::Uncommitted { .. }));
+    if is_undecided && request.etcd_term == 0 {
+        let (owner, urls) = conversion.peers()?;
+        report.peers = Some(Peers { cluster_id: owner.cluster, member_id: owner.member, urls });
+    }
+    Ok(report)
+}
+
 fn find_member(request: &Request, report: &mut Report) -> Option<LocalConnection> {
     let version = &request.version;
     let member = match &request.data_dir {
@@ -108,16 +142,23 @@ fn find_member(request: &Request, report: &mut Report) -> Option<LocalConnection
         None => RunningMember::only().ok().flatten(),
     };
     let Some(member) = member else {
-        report.lines.push(
-            "No member's flags were checked: for that, run this on its host with its --data-dir"
-                .into(),
-        );
+        // A stopped member has no flags, and its files have been checked.
+        if report.member.is_none() {
+            report.obstacles.push(
+                "no member's flags and directories were checked. Run this on the member's host, as \
+                 root or its user, with its --data-dir"
+                    .into(),
+            );
+        }
         return RunningMember::connection().ok().flatten().filter(|_| request.data_dir.is_none());
     };
     for argument in member.arguments().iter().filter(|argument| argument.starts_with('-')) {
         let name = argument.trim_start_matches('-').split('=').next().unwrap_or_default();
         if let Some(advice) = flag_advice(name, version) {
-            report.flags.push(format!("etcd {version} rejects --{name} of {member}: {advice}"));
+            // rusd may need its own flags until it stops. The others can be changed now.
+            let is_own = name.starts_with("rusd-");
+            let list = if is_own { &mut report.flags } else { &mut report.obstacles };
+            list.push(format!("etcd {version} rejects --{name} of {member}: {advice}"));
         }
     }
     // It is no surprise that etcd ignores rusd's own settings.
@@ -135,6 +176,14 @@ fn find_member(request: &Request, report: &mut Report) -> Option<LocalConnection
     let wal_dir = member.flags.text("wal-dir");
     if !wal_dir.is_empty() {
         report.lines.push(format!("Convert {member} with --wal-dir={wal_dir}"));
+    }
+    let files = member.data_dir().join("member");
+    report.member = identity::load(&files).ok().flatten().map(|stored| stored.member_id);
+    // With --data-dir, the paths are those of the conversion. Without it, they are the member's.
+    let own = bootstrap::recorded_wal_dir(&files).filter(|_| request.data_dir.is_none());
+    let wal_dir = request.wal_dir.clone().or(own.map(PathBuf::from));
+    if let Err(error) = check_running(member.data_dir(), wal_dir.as_deref()) {
+        report.obstacles.push(error.to_string());
     }
     member.own_connection()
 }

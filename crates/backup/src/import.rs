@@ -4,6 +4,7 @@
 //! below the applied position, and after `etcdutl snapshot restore` that position is 1 to 5 while
 //! there may be millions of revisions. The offset is fixed and the same on all members, so members
 //! that import their parts of one log agree. Clients see it only in `endpoint status`.
+//! `to_etcd/numbering.rs` decides whether it stays on the way back.
 
 use super::contents::{self, ContentsError};
 use rusd_etcdfiles::bolt::read::Database;

@@ -102,6 +102,11 @@ impl RunningMember {
         Err(command.args(env::args_os().skip(1)).envs(theirs).exec())
     }
 
+    /// Returns its data directory.
+    pub fn data_dir(&self) -> &Path {
+        &self.data_dir
+    }
+
     /// Returns a connection to this member.
     pub fn own_connection(&self) -> Option<LocalConnection> {
         in_directory_of(&self.process, || Some(connection(&Config::new(&self.flags).ok()?)))

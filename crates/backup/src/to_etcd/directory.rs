@@ -8,8 +8,10 @@
 //! | settle | the same | | rusd's, marked |
 //!
 //! Undoing goes the other way. After an interruption, settling reaches one of the two ends.
+//! Undoing only reads `--wal-dir`, which a copy of the data dir shares with its original.
 
 use super::error::{StartRefusal, ToEtcdError, failed};
+use super::layout;
 use crate::contents;
 use rusd_etcdfiles::bolt::read::{Database, Lock, ReadError};
 use rusd_etcdfiles::wal::write::{FIRST_SEGMENT, SEGMENT_BYTES};
@@ -46,15 +48,18 @@ pub struct Receipt {
     pub vote: u64,
     /// The term and index of the last entry.
     pub last: (u64, u64),
+    /// Earlier releases always kept the offset of an import: see `numbering.rs`.
+    #[serde(default)]
+    pub is_numbering_chosen: bool,
 }
 
 /// The paths of a data dir.
 pub struct DataDir {
-    root: PathBuf,
+    pub root: PathBuf,
     pub member: PathBuf,
     staging: PathBuf,
     /// Where etcd has its WAL.
-    wal: PathBuf,
+    pub wal: PathBuf,
     /// Where that is written.
     staged_wal: PathBuf,
 }
@@ -66,9 +71,7 @@ pub struct DataDir {
 /// rusd must not start.
 pub fn check_start(data_dir: &Path, wal_dir: Option<&Path>) -> Result<(), StartRefusal> {
     let directory = DataDir::new(data_dir, wal_dir);
-    if data_dir.join(SWAP).exists() {
-        return Err(StartRefusal::Interrupted);
-    }
+    directory.reject_interrupted()?;
     reject_kept(&directory.member)?;
     directory.unused_receipt().map_or(Ok(()), |it| Err(StartRefusal::Converted(it.version)))
 }
@@ -95,6 +98,11 @@ impl DataDir {
         self.member.join("snap/db").exists()
     }
 
+    /// Fails in the middle of an exchange by three renames.
+    pub fn reject_interrupted(&self) -> Result<(), StartRefusal> {
+        if self.root.join(SWAP).exists() { Err(StartRefusal::Interrupted) } else { Ok(()) }
+    }
+
     /// The resolved `--wal-dir`, unless it is etcd's default.
     pub fn wal_dir(&self) -> Option<String> {
         (self.wal != self.member.join("wal")).then(|| self.wal.display().to_string())
@@ -118,7 +126,7 @@ impl DataDir {
         }
     }
 
-    fn has_own_wal_dir(&self) -> bool {
+    pub fn has_own_wal_dir(&self) -> bool {
         !self.wal.starts_with(&self.member)
     }
 
@@ -138,7 +146,7 @@ impl DataDir {
     }
 
     /// Returns the receipt, unless a leader of etcd has reached this member.
-    fn unused_receipt(&self) -> Option<Receipt> {
+    pub fn unused_receipt(&self) -> Option<Receipt> {
         let receipt = self.receipt().filter(|_| self.wal.join(FIRST_SEGMENT).exists())?;
         let last = Log::open(&self.wal).and_then(|log| last_entry(&log)).ok()?;
         (last == receipt.last).then_some(receipt)
@@ -151,27 +159,37 @@ impl DataDir {
 
     /// Creates the directories for the database and the WAL, and returns them.
     pub fn stage(&self) -> Result<(PathBuf, PathBuf), ToEtcdError> {
-        self.reject_running_etcd()?;
-        if self.has_own_wal_dir() {
-            // rusd has created it, so the path is wrong, or its volume is not mounted.
-            fs::metadata(&self.wal).map_err(failed("open", &self.wal))?;
-        }
+        self.discard_staged_wal()?;
         let snap = self.staging.join("snap");
         create_directory(&snap)?;
         create_directory(&self.staged_wal)?;
         Ok((snap, self.staged_wal.clone()))
     }
 
-    fn reject_running_etcd(&self) -> Result<(), ToEtcdError> {
+    pub fn discard_staged_wal(&self) -> Result<(), ToEtcdError> {
+        if self.has_own_wal_dir() { remove(&self.staged_wal) } else { Ok(()) }
+    }
+
+    /// Fails if `--wal-dir` has no room for etcd's segments.
+    pub fn check_wal_space(&self) -> Result<(), ToEtcdError> {
+        if self.has_own_wal_dir() { self.check_space(&self.wal) } else { Ok(()) }
+    }
+
+    fn check_space(&self, volume: &Path) -> Result<(), ToEtcdError> {
+        if free_bytes(volume).is_some_and(|free| free < 2 * SEGMENT_BYTES) {
+            return Err(failed("reserve 128 MB in", &self.wal)(ErrorKind::StorageFull.into()));
+        }
+        Ok(())
+    }
+
+    pub fn reject_running_etcd(&self) -> Result<(), ToEtcdError> {
         let is_in_use = wal::is_in_use(&self.wal).map_err(failed("read", &self.wal))?;
         if is_in_use { Err(ToEtcdError::InUse(self.wal.clone())) } else { Ok(()) }
     }
 
     /// Makes the staged files the member's.
     pub fn install(&self, receipt: &Receipt) -> Result<(), ToEtcdError> {
-        if free_bytes(&self.staged_wal).is_some_and(|free| free < 2 * SEGMENT_BYTES) {
-            return Err(failed("reserve 128 MB in", &self.wal)(ErrorKind::StorageFull.into()));
-        }
+        self.check_space(&self.staged_wal)?;
         let path = self.staging.join(RECEIPT);
         let mut file = create(&path)?;
         let json = serde_json::to_vec(receipt).expect("it has no map");
@@ -184,11 +202,12 @@ impl DataDir {
             self.set_old_segments_aside(&owner)?;
             hand_over(&self.staged_wal, &owner).map_err(failed("finish", &self.staged_wal))?;
             rename(&self.staged_wal.join(FIRST_SEGMENT), &self.wal.join(FIRST_SEGMENT))?;
+            self.discard_staged_wal()?;
         }
         self.exchange()
     }
 
-    /// A takeover leaves etcd's segments in `--wal-dir`.
+    /// `--wal-dir` may still have segments from before the takeover, or of an undone conversion.
     fn set_old_segments_aside(&self, owner: &Metadata) -> Result<(), ToEtcdError> {
         let aside = self.wal.join(free_name(&self.wal, OLD_WAL));
         for entry in fs::read_dir(&self.wal).map_err(failed("list", &self.wal))? {
@@ -226,12 +245,10 @@ impl DataDir {
             let free = [&self.member, &self.staging].into_iter().find(|path| !path.exists());
             rename(&swap, free.ok_or_else(|| ToEtcdError::Intruder(self.member.clone()))?)?;
         }
-        if self.has_own_wal_dir() {
-            remove(&self.staged_wal)?;
-        }
         if !self.staging.exists() {
             return Ok(());
         }
+        layout::check_movable(&self.staging)?;
         // An exchange must be durable before either side is changed.
         sync(&self.root)?;
         // Unlike `identity::exists`, this does not take an unreadable directory for etcd's.
@@ -248,12 +265,11 @@ impl DataDir {
     }
 
     /// See [`super::ToEtcd::undo`]. `verify` opens the kept files, before etcd's are deleted.
+    /// The caller holds the lock, and has settled.
     pub fn undo(
         &self,
         verify: impl FnOnce(&Path, u64) -> Result<(), ToEtcdError>,
     ) -> Result<bool, ToEtcdError> {
-        let _lock = self.lock()?;
-        self.settle()?;
         if identity::exists(&self.member) {
             reject_kept(&self.member)?;
             return Ok(false);
@@ -281,6 +297,8 @@ impl DataDir {
         if has_voted || has_applied || last_entry(&log)? != receipt.last {
             return Err(ToEtcdError::Stale);
         }
+        layout::check_movable(&self.member)?;
+        layout::check_movable(&kept)?;
         verify(&kept, member)?;
         rename(&kept, &self.staging)?;
         remove(&self.staging.join(MARKER))?;
@@ -288,17 +306,16 @@ impl DataDir {
         self.exchange()?;
         // Network file systems can't remove a directory with open files.
         drop((database, log));
-        remove(&self.wal.join(FIRST_SEGMENT))?;
         self.settle().map(|()| true)
     }
 }
 
-fn last_entry(log: &Log) -> Result<(u64, u64), WalError> {
+pub fn last_entry(log: &Log) -> Result<(u64, u64), WalError> {
     let last = log.entries(log.indexes().end - 1).next().transpose()?;
     Ok(last.map_or((log.snapshot().term, log.snapshot().index), |entry| (entry.term, entry.index)))
 }
 
-fn free_name(parent: &Path, name: &str) -> String {
+pub fn free_name(parent: &Path, name: &str) -> String {
     let numbered = (2..).map(|number| format!("{name}.{number}"));
     let mut names = std::iter::once(name.to_owned()).chain(numbered);
     names.find(|name| !parent.join(name).exists()).expect("some suffix is unused")
@@ -327,7 +344,7 @@ fn create_directory(path: &Path) -> Result<(), ToEtcdError> {
     DirBuilder::new().recursive(true).mode(0o700).create(path).map_err(failed("create", path))
 }
 
-fn rename(from: &Path, to: &Path) -> Result<(), ToEtcdError> {
+pub fn rename(from: &Path, to: &Path) -> Result<(), ToEtcdError> {
     fs::rename(from, to).map_err(failed("rename", from))?;
     sync(to.parent().expect("a name in a directory"))
 }
@@ -336,7 +353,7 @@ fn sync(directory: &Path) -> Result<(), ToEtcdError> {
     sync_directory(directory).map_err(failed("sync", directory))
 }
 
-fn remove(path: &Path) -> Result<(), ToEtcdError> {
+pub fn remove(path: &Path) -> Result<(), ToEtcdError> {
     match if path.is_dir() { fs::remove_dir_all(path) } else { fs::remove_file(path) } {
         Err(error) if error.kind() != ErrorKind::NotFound => Err(failed("remove", path)(error)),
         _ => Ok(()),

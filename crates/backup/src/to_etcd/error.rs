@@ -12,6 +12,9 @@ use std::path::{Path, PathBuf};
 const REJOIN: &str = "remove this member with `etcdctl member remove`, add it again, and start \
     etcd on an empty data directory";
 
+const OTHER_WAL_DIR: &str = "If etcd will have its WAL elsewhere, as it must on a copy, first \
+    write that path into the file member/WAL_DIR";
+
 /// Something in a member's data that stands in the way.
 #[derive(Clone, Debug, thiserror::Error)]
 #[allow(missing_docs)]
@@ -32,21 +35,32 @@ pub enum Obstacle {
     )]
     Corrupt,
     #[error(
-        "this member ran with --wal-dir={0}, and etcd must find its WAL there. Pass that flag. If \
-         etcd will use another path, delete the file member/WAL_DIR"
+        "this member ran with --wal-dir={0}, and etcd must find its WAL there. Pass that flag. \
+         {OTHER_WAL_DIR}"
     )]
     WalDir(String),
     #[error(
-        "log entry {index} is an uncommitted {what}, which etcd would treat differently. Start \
-         rusd here again until it serves, then stop and convert it; `rusd to-etcd --undo` brings \
-         back the members that its quorum needs. If etcd has a quorum already, {REJOIN}"
+        "this member ran without --wal-dir, so etcd would not look in {0}. Leave out that flag and \
+         ETCD_WAL_DIR. {OTHER_WAL_DIR}"
+    )]
+    NoWalDir(String),
+    #[error("this member's etcd ran with --wal-dir. Pass that flag. {OTHER_WAL_DIR}")]
+    UnknownWalDir,
+    /// Only the other members know whether the entry counts. Once they have elected a leader as
+    /// etcd, that leader has all that is committed, and this member needs no tail.
+    #[error(
+        "log entry {index} is an uncommitted {what}, on which the other members must decide. \
+         Convert those first, and repeat this command once etcd serves under a new leader: it \
+         asks them, with --cacert, --cert, --key and --user if needed. If they are too few for a \
+         quorum, start rusd here again until it serves; `rusd to-etcd --undo` brings back the \
+         members that it needs"
     )]
     Uncommitted { index: u64, what: &'static str },
 }
 
 impl Obstacle {
     pub(super) fn can_be_forced(&self) -> bool {
-        !matches!(self, Self::Uncommitted { .. } | Self::WalDir(_))
+        matches!(self, Self::Limits | Self::PendingVoter(_) | Self::Corrupt)
     }
 }
 
@@ -60,8 +74,41 @@ pub enum ToEtcdError {
     InUse(PathBuf),
     #[error("there is no member in {}; check --data-dir", .0.display())]
     NoMember(PathBuf),
-    #[error("this member's migration from etcd ends at its next start; start rusd once more")]
-    Unfinished,
+    #[error(
+        "{} is from an interrupted takeover, and {} may have been created since. If etcd was \
+         started here while the second was missing, move the second aside, and otherwise the \
+         first. Then repeat the command", staged.display(), member.display()
+    )]
+    TwoMembers { member: PathBuf, staged: PathBuf },
+    #[error(
+        "{} is a mount point, and after a reboot the mount would hide the new files. Stop the \
+         member, take the mount out of the boot configuration, and put a plain directory with the \
+         same files in its place. A disk can be mounted as --data-dir or --wal-dir instead",
+        .0.display()
+    )]
+    Mount(PathBuf),
+    #[error(
+        "{} is a symbolic link, and the new files would not be where it leads. Stop the member, \
+         and put what it leads to in its place. --data-dir and --wal-dir themselves may be links",
+        .0.display()
+    )]
+    Link(PathBuf),
+    #[error(
+        "{} has a WAL that is newer than this data directory, or of another member. Check \
+         --data-dir and --wal-dir. If no etcd needs that WAL, move its *.wal files aside",
+        .0.display()
+    )]
+    WalInUse(PathBuf),
+    #[error(
+        "an earlier release gave this member log indexes with which it can overwrite the writes of \
+         the others. Stop its etcd now, and run `rusd to-etcd` without --check to correct them"
+    )]
+    Misnumbered,
+    #[error(
+        "an earlier release converted this member, and its log indexes cannot be corrected or \
+         verified ({0}). Start etcd on it only if it has served as rusd; otherwise {REJOIN}"
+    )]
+    Unverified(Box<Self>),
     #[error(
         "this is a canary, and etcd has all its data. End the trial with `etcdctl member remove`"
     )]
@@ -123,7 +170,7 @@ pub enum StartRefusal {
     #[error(
         "these are the files that `rusd to-etcd` kept, and they lack whatever etcd has \
          acknowledged since. Move both directories back and run `rusd to-etcd --undo`, which \
-         checks that; or delete {} to use them anyway", .0.display()
+         checks that; or move {} aside to use them anyway", .0.display()
     )]
     Kept(PathBuf),
 }

@@ -3,14 +3,14 @@
 use super::Source;
 use super::directory::create;
 use super::error::{Obstacle, ToEtcdError, failed};
+use super::numbering::has_published;
 use super::requests::{self, Inexpressible};
 use prost::Message;
 use rusd_etcdfiles::wal::write::{FIRST_SEGMENT, SEGMENT_BYTES, Writer, snap_file};
 use rusd_etcdfiles::wal::{ConfState, Entry, Log, Snapshot};
-use rusd_storage::LogPosition;
 use rusd_storage::command::state::Image;
 use rusd_storage::engine::write_synced;
-use rusd_storage::raft::{OpenedStore, Preview};
+use rusd_storage::raft::Preview;
 use serde_json::{Value, json};
 use std::io::BufWriter;
 use std::path::Path;
@@ -23,22 +23,24 @@ pub struct Tail {
     pub obstacle: Option<Obstacle>,
 }
 
-/// The index as `endpoint status` shows it. The offset of an imported log stays: members can't know
-/// alike whether there is one, and etcd makes a client wait for the index in its old token.
-pub fn etcd_index(position: LogPosition) -> u64 {
-    position.index + 1
-}
-
 /// Applies the tail in memory, and visits its entries in etcd's form.
 pub fn translate(
-    store: &OpenedStore,
+    source: &Source,
     mut visit: impl FnMut(&Entry) -> Result<(), ToEtcdError>,
 ) -> Result<Tail, ToEtcdError> {
+    let Source { store, numbering, .. } = source;
+    if source.is_tail_obsolete {
+        let term = source.state.applied.unwrap_or_default().term;
+        return Ok(Tail { last: (term, source.hard_state.commit), obstacle: None });
+    }
     let mut obstacle = None;
     let mut auth = store.state.auth();
     store.preview_tail(|position, preview| {
-        let index = etcd_index(position);
+        let index = numbering.index(position);
         let data = match preview {
+            _ if numbering.is_original() && has_published(&store.state.members()) => {
+                Err(Inexpressible("first start of rusd"))
+            }
             Preview::Nothing => Ok(Vec::new()),
             Preview::Membership => Err(requests::MEMBERSHIP_CHANGE),
             Preview::Accepted(accepted) => requests::encode(accepted.0, &accepted.1, &auth),
@@ -50,8 +52,7 @@ pub fn translate(
         });
         visit(&Entry { term: position.term, index, data: data.into(), ..Entry::default() })
     })?;
-    let last = store.state.applied().unwrap_or_default();
-    Ok(Tail { last: (last.term, etcd_index(last)), obstacle })
+    Ok(Tail { last: source.last, obstacle })
 }
 
 /// Writes the WAL into the directory `wal` and its snapshot into `snap`, and reads both back.
@@ -82,7 +83,7 @@ pub fn write(source: &Source, snap: &Path, wal: &Path) -> Result<Tail, ToEtcdErr
         Writer::new(BufWriter::new(&file), source.owner, &snapshot).map_err(&failed)?;
     let add = |crc, entry: &Entry| crc32c::crc32c_append(crc, &entry.encode_to_vec());
     let mut written = 0;
-    let tail = translate(&source.store, |entry| {
+    let tail = translate(source, |entry| {
         written = add(written, entry);
         writer.entry(entry).map_err(&failed)
     })?;

@@ -1,10 +1,14 @@
 //! `rusd to-etcd`: converts a stopped member's data dir in place, for etcd.
 //!
 //! etcd continues with the member's IDs, term, vote and last log position. To Raft that is a
-//! restart, plus a partition between the members of etcd and those of rusd.
+//! restart, plus a partition between the members of etcd and those of rusd. That holds at every
+//! step of a migration, so `member.etcd` is never put back: it lacks the votes cast since.
 //!
 //! | file | job |
 //! |---|---|
+//! | `staged.rs` | an interrupted takeover is ended |
+//! | `layout.rs`, `wal_dir.rs` | mounts, links and a wrong `--wal-dir` are refused |
+//! | `numbering.rs` | the log gets indexes that the other members can compare with theirs |
 //! | `database.rs` | the state at the commit index becomes the database |
 //! | `log.rs`, `requests.rs` | the entries after it, which may be acknowledged, become the WAL |
 //! | `directory.rs` | the verified files replace rusd's, which are kept |
@@ -12,8 +16,12 @@
 mod database;
 mod directory;
 mod error;
+mod layout;
 mod log;
+mod numbering;
 mod requests;
+mod staged;
+mod wal_dir;
 
 pub use directory::check_start;
 pub use error::{Obstacle, StartRefusal, ToEtcdError};
@@ -21,14 +29,17 @@ pub use error::{Obstacle, StartRefusal, ToEtcdError};
 use crate::buckets;
 use crate::export::Export;
 use directory::{DataDir, Receipt};
+use numbering::Numbering;
+use rusd_config::names::major_minor;
 use rusd_etcdfiles::wal::{HardState, Owner};
 use rusd_identity::{self as identity, bootstrap, fenced};
+use rusd_storage::cluster::IMPORTS_BEGIN;
 use rusd_storage::command::AlarmType;
 use rusd_storage::command::state::Image;
 use rusd_storage::progress::ProgressTracker;
 use rusd_storage::raft::{self, OpenedStore};
 use rusd_storage::transfer::PinnedState;
-use rusd_storage::{StorageError, engine};
+use rusd_storage::{LogPosition, StorageError, engine};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -66,6 +77,8 @@ pub struct Summary {
     pub learners: usize,
     /// Whether the NOSPACE alarm is active.
     pub is_out_of_space: bool,
+    /// Whether a member that never served as rusd will need a snapshot.
+    pub leaves_members_behind: bool,
     /// What stands in the way, or was overridden.
     pub obstacles: Vec<Obstacle>,
 }
@@ -78,6 +91,11 @@ struct Source {
     state: PinnedState,
     /// In etcd's numbering.
     hard_state: HardState,
+    /// The term and etcd's index of the last entry.
+    last: (u64, u64),
+    numbering: Numbering,
+    /// Whether a later leader has decided on the entries after the commit index.
+    is_tail_obsolete: bool,
 }
 
 impl ToEtcd<'_> {
@@ -86,13 +104,25 @@ impl ToEtcd<'_> {
     /// # Errors
     /// The member is running, or its data is unusable.
     pub fn check(&self) -> Result<Option<Summary>, ToEtcdError> {
+        self.check_after(0)
+    }
+
+    /// Like [`Self::check`], for [`Self::run_after`].
+    ///
+    /// # Errors
+    /// The same.
+    pub fn check_after(&self, etcd_term: u64) -> Result<Option<Summary>, ToEtcdError> {
         let directory = DataDir::new(self.data_dir, self.wal_dir);
+        directory.reject_interrupted()?;
+        let member = staged::current(&directory)?;
         if directory.holds_etcd() {
-            return directory.reject_other_flags(self.version).map(|()| None);
+            directory.reject_other_flags(self.version)?;
+            let is_misnumbered = self.is_misnumbered(&directory)?;
+            return if is_misnumbered { Err(ToEtcdError::Misnumbered) } else { Ok(None) };
         }
-        let source = self.open(&directory.member)?;
-        let tail = log::translate(&source.store, |_| Ok(()))?;
-        let summary = Self::summary(&source, &directory, &tail);
+        let source = self.open_checked(&directory, &member, etcd_term)?;
+        let tail = log::translate(&source, |_| Ok(()))?;
+        let summary = Self::summary(&source, &tail);
         let database_bytes = Export::measure(source.state, &|| true)?.bytes();
         Ok(Some(Summary { database_bytes, ..summary }))
     }
@@ -103,17 +133,49 @@ impl ToEtcd<'_> {
     /// # Errors
     /// It is refused, or the disk fails. The data dir stays usable.
     pub fn run(&self) -> Result<Option<(Summary, PathBuf)>, ToEtcdError> {
+        self.run_after(0)
+    }
+
+    /// Like [`Self::run`], after the other members have committed an entry of `etcd_term` as etcd.
+    /// If that term is later than this member's log, it clears [`Obstacle::Uncommitted`].
+    ///
+    /// # Errors
+    /// The same.
+    pub fn run_after(&self, etcd_term: u64) -> Result<Option<(Summary, PathBuf)>, ToEtcdError> {
         let directory = DataDir::new(self.data_dir, self.wal_dir);
         let _lock = directory.lock()?;
         directory.settle()?;
+        staged::settle(&directory)?;
         if directory.holds_etcd() {
-            return directory.reject_other_flags(self.version).map(|()| None);
+            directory.reject_other_flags(self.version)?;
+            if !self.is_misnumbered(&directory)? {
+                return Ok(None);
+            }
+            (self.on_stage)(
+                "correcting the log indexes of an earlier release; do that on all members that it \
+                 converted, before etcd starts there",
+            );
+            self.put_back(&directory).map_err(|error| match error {
+                ToEtcdError::Stale => ToEtcdError::Unverified(error.into()),
+                error => error,
+            })?;
         }
         // Its lock keeps the member from starting until the end.
-        let source = self.open(&directory.member)?;
+        let source = self.open_checked(&directory, &directory.member, etcd_term)?;
         let converted = self.convert(&source, &directory);
-        let settled = directory.settle();
+        let settled = directory.settle().and_then(|()| directory.discard_staged_wal());
         converted.and_then(|converted| settled.map(|()| Some(converted)))
+    }
+
+    /// Returns the IDs of a stopped member, and the client URLs of the others.
+    ///
+    /// # Errors
+    /// The member is running, or its data is unusable.
+    pub fn peers(&self) -> Result<(Owner, Vec<String>), ToEtcdError> {
+        let member = staged::current(&DataDir::new(self.data_dir, self.wal_dir))?;
+        let Source { owner, state, .. } = &self.open(&member)?;
+        let others = state.image.members.iter().filter(|member| member.id != owner.member);
+        Ok((*owner, others.flat_map(|member| member.client_urls.clone()).collect()))
     }
 
     /// Puts rusd's files back, unless etcd has voted or appended. Returns false if the data dir is
@@ -123,9 +185,24 @@ impl ToEtcd<'_> {
     /// etcd is running or has changed its log, or the disk fails.
     pub fn undo(&self) -> Result<bool, ToEtcdError> {
         let mut directory = DataDir::new(self.data_dir, self.wal_dir);
+        let _lock = directory.lock()?;
+        directory.settle()?;
         if let (None, Some(receipt)) = (self.wal_dir, directory.receipt()) {
             directory = directory.with_wal_dir(receipt.wal_dir.as_deref());
         }
+        self.put_back(&directory)
+    }
+
+    /// Whether an earlier release has kept an offset that it should have removed, and no leader of
+    /// etcd has reached this member since.
+    fn is_misnumbered(&self, directory: &DataDir) -> Result<bool, ToEtcdError> {
+        let is_suspect = |it: &Receipt| !it.is_numbering_chosen && it.last.1 > IMPORTS_BEGIN;
+        let Some(receipt) = directory.unused_receipt().filter(is_suspect) else { return Ok(false) };
+        let kept = self.open(&directory.root.join(receipt.kept));
+        Ok(kept.map_err(|error| ToEtcdError::Unverified(error.into()))?.numbering.is_original())
+    }
+
+    fn put_back(&self, directory: &DataDir) -> Result<bool, ToEtcdError> {
         directory.undo(|kept, member| {
             self.inspect(kept, member).map(drop).map_err(ToEtcdError::KeptUnusable)
         })
@@ -138,7 +215,7 @@ impl ToEtcd<'_> {
     ) -> Result<(Summary, PathBuf), ToEtcdError> {
         let (snap, wal) = directory.stage()?;
         let tail = log::write(source, &snap, &wal)?;
-        let mut summary = Self::summary(source, directory, &tail);
+        let mut summary = Self::summary(source, &tail);
         let blocks = |obstacle: &Obstacle| !self.force || !obstacle.can_be_forced();
         if summary.obstacles.iter().any(blocks) {
             summary.obstacles.retain(blocks);
@@ -150,7 +227,15 @@ impl ToEtcd<'_> {
         let path = self.data_dir.join(&kept);
         let version = self.version.into();
         let wal_dir = directory.wal_dir();
-        directory.install(&Receipt { version, wal_dir, kept, term, vote, last: tail.last })?;
+        directory.install(&Receipt {
+            version,
+            wal_dir,
+            kept,
+            term,
+            vote,
+            last: tail.last,
+            is_numbering_chosen: true,
+        })?;
         Ok((summary, path))
     }
 
@@ -170,16 +255,29 @@ impl ToEtcd<'_> {
         raft::inspect_with(member, Some(member_id), options)
     }
 
+    /// Opens the member, if its files can be replaced.
+    fn open_checked(
+        &self,
+        directory: &DataDir,
+        member: &Path,
+        etcd_term: u64,
+    ) -> Result<Source, ToEtcdError> {
+        directory::reject_kept(member)?;
+        let mut source = self.open(member)?;
+        let Source { owner, hard_state, last, numbering, .. } = source;
+        check_place(directory, member, numbering.is_original().then_some(owner))?;
+        wal_dir::check_old_segments(directory, owner, hard_state.term, last)?;
+        // A leader from before the takeover remembers which entries this member has.
+        let known_term = if numbering.is_original() { hard_state.term } else { last.0 };
+        source.is_tail_obsolete = etcd_term > known_term;
+        Ok(source)
+    }
+
     fn open(&self, member: &Path) -> Result<Source, ToEtcdError> {
-        if member.is_file() {
-            return Err(ToEtcdError::Unfinished);
-        }
-        let stored =
-            identity::load(member)?.ok_or_else(|| ToEtcdError::NoMember(self.data_dir.into()))?;
+        let stored = identity::load(member)?.ok_or_else(|| ToEtcdError::NoMember(member.into()))?;
         if stored.is_canary() {
             return Err(ToEtcdError::Canary);
         }
-        directory::reject_kept(member)?;
         if bootstrap::is_removed(member) {
             return Err(ToEtcdError::Excluded("was removed from its cluster"));
         }
@@ -200,8 +298,19 @@ impl ToEtcd<'_> {
         }
         let is_listed = image.members.iter().any(|member| member.id == stored.member_id);
         let applied = state.applied.filter(|applied| applied.term > 0 && is_listed);
-        let commit = log::etcd_index(applied.ok_or(ToEtcdError::NotJoined)?);
-        image.cluster_version = format!("{}.0", self.version);
+        let applied = applied.ok_or(ToEtcdError::NotJoined)?;
+        let numbering = Numbering::new(applied, &image.members);
+        let commit = numbering.index(applied);
+        state.applied = Some(LogPosition { index: commit - 1, ..applied });
+        let last = store.engine.log_bounds().0.map(|(_, last)| last);
+        let last = last.filter(|last| last.index > applied.index).unwrap_or(applied);
+        let last = (last.term, numbering.index(last));
+        let version = format!("{}.0", self.version);
+        // The others may still run the release before. etcd raises the version once none does.
+        let next = major_minor(&image.cluster_version).map(|it| (it.0, it.1.saturating_add(1)));
+        if !numbering.is_original() || next != major_minor(&version) {
+            image.cluster_version = version;
+        }
         image.downgrade = None;
         for member in &mut image.members {
             // To Raft it is a learner.
@@ -210,20 +319,17 @@ impl ToEtcd<'_> {
         buckets::order(image);
         let (term, vote) = store.term_and_vote();
         let owner = Owner { member: stored.member_id, cluster: stored.cluster_id };
-        Ok(Source { owner, store, state, hard_state: HardState { term, vote, commit } })
+        let hard_state = HardState { term, vote, commit };
+        Ok(Source { owner, store, state, hard_state, last, numbering, is_tail_obsolete: false })
     }
 
     /// Judges the state after the tail: what an operator has just cleared may be only there.
-    fn summary(source: &Source, directory: &DataDir, tail: &log::Tail) -> Summary {
+    fn summary(source: &Source, tail: &log::Tail) -> Summary {
         let state = &source.store.state;
         let Image { members, limits, .. } = source.store.state_machine.pinned_state().image;
         let pending = members.iter().filter(|member| member.pending_voter);
-        let wal_dir = bootstrap::recorded_wal_dir(&source.store.engine.directory());
-        let differs =
-            |own: &String| directory.with_wal_dir(Some(own)).wal_dir() != directory.wal_dir();
         let obstacles = [
             tail.obstacle.clone(),
-            wal_dir.filter(differs).map(Obstacle::WalDir),
             (!limits.is_empty()).then_some(Obstacle::Limits),
             state.has_alarm(AlarmType::Corrupt).then_some(Obstacle::Corrupt),
         ];
@@ -234,8 +340,31 @@ impl ToEtcd<'_> {
             database_bytes: 0,
             entries: tail.last.1 - source.hard_state.commit,
             learners: members.iter().filter(|member| member.is_learner).count(),
+            leaves_members_behind: !source.numbering.is_original()
+                && source.hard_state.commit > IMPORTS_BEGIN
+                && members.iter().any(|member| member.protocol_version == 0),
             is_out_of_space: state.has_alarm(AlarmType::Nospace),
             obstacles: obstacles.into_iter().flatten().chain(pending).collect(),
         }
     }
+}
+
+/// Examines the directories of a member that is running, and writes nothing.
+///
+/// # Errors
+/// A conversion with these paths would be refused.
+pub fn check_running(data_dir: &Path, wal_dir: Option<&Path>) -> Result<(), ToEtcdError> {
+    let directory = DataDir::new(data_dir, wal_dir);
+    check_place(&directory, &staged::current(&directory)?, None)
+}
+
+fn check_place(
+    directory: &DataDir,
+    member: &Path,
+    just_imported: Option<Owner>,
+) -> Result<(), ToEtcdError> {
+    layout::check_movable(member)?;
+    layout::check_former_mounts(&directory.root)?;
+    wal_dir::check_path(directory, member, just_imported)?;
+    directory.check_wal_space()
 }

@@ -24,7 +24,7 @@ for_each_version!(long:
 );
 
 /// Starts the only member, writes to it, and kills it.
-async fn fill(cluster: &mut Cluster) {
+pub async fn fill(cluster: &mut Cluster) {
     cluster.start(0);
     cluster.wait_all().await;
     client(cluster, 0).put("k", "acknowledged").await.expect("a put");
@@ -32,7 +32,7 @@ async fn fill(cluster: &mut Cluster) {
 }
 
 /// Starts the server whose data dir it is, reads what [`fill`] has written, and kills it.
-async fn assert_serves(cluster: &mut Cluster, etcd: Etcd) {
+pub async fn assert_serves(cluster: &mut Cluster, etcd: Etcd) {
     if cluster.members[0].data_dir.join("member/snap/db").exists() {
         start_etcd(cluster, 0, etcd);
     } else {
@@ -43,14 +43,14 @@ async fn assert_serves(cluster: &mut Cluster, etcd: Etcd) {
     cluster.kill(0);
 }
 
-fn names(directory: &Path) -> String {
+pub fn names(directory: &Path) -> String {
     let entries = fs::read_dir(directory).expect("a directory").flatten();
     let mut names = Vec::from_iter(entries.map(|entry| entry.file_name().display().to_string()));
     names.sort();
     names.join(" ")
 }
 
-fn use_wal_dir(cluster: &mut Cluster) {
+pub fn use_wal_dir(cluster: &mut Cluster) {
     let flag = format!("--wal-dir={}", cluster.root().join("wal").display());
     cluster.members[0].flags.push(flag);
 }

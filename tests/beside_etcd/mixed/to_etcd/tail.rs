@@ -20,7 +20,11 @@ use rusd_testkit::{eventually, seed, swaps};
 use std::sync::Arc;
 
 for_each_version!(core: the_tail_has_the_same_effect_in_etcd);
-for_each_version!(long: an_uncommitted_membership_change_is_refused_until_a_restart);
+for_each_version!(long:
+    an_uncommitted_membership_change_is_refused_until_a_restart,
+    an_uncommitted_membership_change_is_dropped_once_etcd_serves,
+    an_undecided_member_is_converted_once_etcd_serves,
+);
 
 const TERM: u64 = 3;
 
@@ -34,15 +38,15 @@ impl ResultSink for NoWaiters {
 /// Creates a member that knows `committed` entries of `log` to be committed, and has voted for
 /// itself in the next term.
 fn create(cluster: &Cluster, member: usize, log: &[Proposal], committed: usize) {
-    let all =
-        Vec::from_iter(cluster.members.iter().map(|it| (it.name.clone(), vec![it.peer_url()])));
-    let stored = StoredIdentity::of_new_cluster(&all[member].0, &all, "").expect("it is listed");
+    let stored = identity_of(cluster, member);
     let mut image = Image { compact_revision: -1, ..Image::default() };
     let mut membership = Membership { configs: vec![Voters::default()], nodes: Vec::new() };
     for identity::InitialMember { id, name, peer_urls } in stored.founders.clone() {
         membership.configs[0].ids.push(id);
         membership.nodes.push(Node { id, peer_urls: peer_urls.clone() });
-        image.members.push(MemberRecord { id, name, peer_urls, ..Default::default() });
+        let own = cluster.members.iter().filter(|it| it.name == name);
+        let client_urls = own.map(|it| it.client_url()).collect();
+        image.members.push(MemberRecord { id, name, peer_urls, client_urls, ..Default::default() });
     }
     image.membership = Some(StoredMembership { log_position: None, membership: Some(membership) });
     let at = |count: usize| LogPosition { term: TERM, index: IMPORTS_BEGIN + count as u64 };
@@ -57,6 +61,12 @@ fn create(cluster: &Cluster, member: usize, log: &[Proposal], committed: usize) 
     let opened = import.finish(end, entries, Arc::new(NoWaiters)).expect("a store");
     opened.engine.close().expect("closed");
     identity::save(&directory, &stored).expect("saved");
+}
+
+fn identity_of(cluster: &Cluster, member: usize) -> StoredIdentity {
+    let all =
+        Vec::from_iter(cluster.members.iter().map(|it| (it.name.clone(), vec![it.peer_url()])));
+    StoredIdentity::of_new_cluster(&all[member].0, &all, "").expect("it is listed")
 }
 
 fn by(user: &str, command: C) -> Proposal {
@@ -226,4 +236,68 @@ async fn an_uncommitted_membership_change_is_refused_until_a_restart(etcd: Etcd)
     }
     let read = eventually("a read", || async { cluster.client(1).get("k").await.ok() }).await;
     assert_eq!(read, Some("v".into()));
+}
+
+/// The first member has rusd's first entries, and can't know whether they are committed. That
+/// decides how the others number their logs.
+async fn an_undecided_member_is_converted_once_etcd_serves(etcd: Etcd) {
+    for committed in [1, 3] {
+        let mut cluster = Cluster::prepare(3, &QUICK);
+        let publish = C::PublishMember(PublishMember {
+            id: identity_of(&cluster, 0).member_id,
+            name: "m0".into(),
+            data_dir_id: 1,
+            protocol_version: 1,
+            ..Default::default()
+        });
+        let log = [put("by etcd", 0), publish, put("by rusd", 0)].map(|it| by("", it));
+        create(&cluster, 0, &log, 1);
+        create(&cluster, 1, &log[..committed], committed);
+        create(&cluster, 2, &log[..1], 0);
+        for member in [2, 1] {
+            let refused = to_etcd(&cluster, 0, etcd, &["--force", "--command-timeout=200ms"]);
+            expect(&refused, 1, "uncommitted first start of rusd");
+            super::switch(&mut cluster, member, etcd);
+        }
+        cluster.wait_all().await;
+        expect(&to_etcd(&cluster, 0, etcd, &["--check"]), 0, "Nothing stands in the way");
+        super::switch(&mut cluster, 0, etcd);
+        super::wait_all_while_writing(&cluster, 1).await;
+        wait_equal(&cluster, &[0, 1, 2]).await;
+        for (key, exists) in [("by etcd", true), ("by rusd", committed == 3)] {
+            assert_eq!(client(&cluster, 0).get(key).await.expect("a read").is_some(), exists);
+        }
+    }
+}
+
+/// The disks of both followers hang when the leader appends the change.
+async fn an_uncommitted_membership_change_is_dropped_once_etcd_serves(etcd: Etcd) {
+    let mut cluster = Cluster::running(3, &CALM).await;
+    cluster.make_leader(0).await;
+    client(&cluster, 0).put("k", "v").await.expect("a put");
+    wait_equal(&cluster, &[0, 1, 2]).await;
+    let shim = Shim::new(&cluster.root().join("faults")).expect("a C compiler");
+    for member in [1, 2] {
+        cluster.terminate(member).await;
+        cluster.members[member].environment = shim.environment(&cluster.members[member].data_dir);
+        cluster.start(member);
+        cluster.wait_all().await;
+    }
+    let learner = newcomer(&mut cluster, &[]);
+    shim.stall();
+    add(&cluster, 0, learner, true).await.expect_err("it times out");
+    for member in 0..3 {
+        cluster.kill(member);
+        cluster.members[member].flags = QUICK.map(Into::into).into();
+        cluster.members[member].environment.clear();
+    }
+    expect(&to_etcd(&cluster, 0, etcd, &[]), 1, "uncommitted membership change");
+    for member in [1, 2] {
+        super::switch(&mut cluster, member, etcd);
+    }
+    cluster.wait_all().await;
+    super::switch(&mut cluster, 0, etcd);
+    cluster.wait_all().await;
+    wait_equal(&cluster, &[0, 1, 2]).await;
+    assert_eq!(client(&cluster, 0).get("k").await.expect("a read"), Some("v".into()));
 }

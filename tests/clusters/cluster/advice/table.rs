@@ -214,8 +214,16 @@ const FOLLOWED: &[(&str, &str)] = &[
         "beside_etcd/mixed/to_etcd/clusters.rs each_refusal_has_a_way_out",
     ),
     (
-        "migration from etcd ends at its next start",
-        "beside_etcd/etcd_files/takeover.rs an_interrupted_start_begins_again_and_a_running_etcd_is_left_alone",
+        "take the mount out of the boot configuration",
+        "beside_etcd/mixed/to_etcd/layout.rs mounts_are_refused_until_replaced",
+    ),
+    (
+        "put what it leads to in its place",
+        "beside_etcd/mixed/to_etcd/layout.rs links_are_refused_until_replaced",
+    ),
+    (
+        "without --check to correct them",
+        "beside_etcd/mixed/to_etcd/halfway.rs a_conversion_of_an_earlier_release_is_corrected",
     ),
     ("A canary raises no alarm", "beside_etcd/mixed/harm.rs raises_no_alarm_without_space"),
     (
