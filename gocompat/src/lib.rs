@@ -1,12 +1,13 @@
-//! Go compatibility: `%q`, `strconv`, `net/url` and `time.Duration`, with their error messages.
+//! The text formats that etcd takes from Go: quoted strings, numbers, URLs and durations.
 //!
-//! etcd's flags, errors and etcdctl's output are defined by these Go functions, and scripts depend
-//! on them. `tests/go_samples.rs` compares this crate with results recorded from Go.
+//! etcd's flags, errors and etcdctl's output use these formats, and scripts depend on them.
+//! `tests/go_samples.rs` compares this crate with results recorded from Go.
 
 mod duration;
 mod escape;
 mod iec;
 mod numbers;
+mod percent;
 mod quote;
 mod url;
 

@@ -1,14 +1,14 @@
-//! URL parser and formatter that follows Go's `net/url`. It accepts what stricter parsers reject:
-//! `etcd.1` and `etcd_1` are valid hosts. Member IDs are hashes of URL strings, so every character
-//! matters.
+//! URI references (RFC 3986), in the dialect and the normal form that etcd uses.
+//!
+//! Member IDs are hashes of the normal form, so every character of it matters. The `url` crate
+//! cannot produce it: it rejects the host `etcd.1`, lowercases hosts and drops default ports.
+//!
+//! A reference is first cut at its delimiters, which cannot fail. Each component is then checked
+//! and normalized by its [`Alphabet`]. `tests/rules/urls.json` records the dialect.
 
+use crate::percent::{Alphabet, BadCharacter, FRAGMENT, HOST, PATH, USER, ZONE};
 use crate::quote;
-use std::net::IpAddr;
-
-/// The text that Go could not parse, and its reason.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("parse {}: {}", quote(.0), .1)]
-pub struct UrlSyntaxError(pub String, pub String);
+use std::net::Ipv6Addr;
 
 /// The unescaped components of a URL.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -18,101 +18,32 @@ pub struct UrlParts {
     path: String,
 }
 
-/// URL components, each with its own escaping rules.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Component {
-    Host,
-    Zone,
-    User,
-    Path,
-    Fragment,
-}
+/// A text that is not a URL, and the reason.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("parse {}: {}", quote(.0), .1)]
+pub struct UrlSyntaxError(pub String, pub String);
 
-impl Component {
-    /// Whether the byte may appear unescaped in this component.
-    fn allows_unescaped(self, byte: u8) -> bool {
-        let others: &[u8] = match self {
-            Self::Host | Self::Zone => b"!$&'()*+,;=:[]<>\"",
-            Self::User => b"$&+,;=",
-            Self::Path => b"$&+,/:;=@",
-            Self::Fragment => b"$&+,/:;=?@!()*",
-        };
-        byte.is_ascii_alphanumeric() || b"-_.~".contains(&byte) || others.contains(&byte)
-    }
-
-    /// Percent-encodes the bytes that this component doesn't allow.
-    fn escape(self, bytes: &[u8]) -> String {
-        let each = |byte: &u8| {
-            if self.allows_unescaped(*byte) {
-                char::from(*byte).to_string()
-            } else {
-                format!("%{byte:02X}")
-            }
-        };
-        bytes.iter().map(each).collect()
-    }
-
-    /// Returns the original spelling if it is a valid encoding, otherwise encodes the bytes again.
-    fn re_escape(self, written: &str, bytes: &[u8]) -> String {
-        let possible = written
-            .bytes()
-            .all(|byte| self.allows_unescaped(byte) || b"!$&'()*+,;=:@[]%".contains(&byte));
-        if possible { written.into() } else { self.escape(bytes) }
-    }
-
-    /// Decodes percent escapes.
-    fn unescape(self, text: &str) -> Result<Vec<u8>, String> {
-        let is_host = matches!(self, Self::Host | Self::Zone);
-        let (bytes, mut found, mut at) = (text.as_bytes(), Vec::with_capacity(text.len()), 0);
-        while let Some(&byte) = bytes.get(at) {
-            if byte != b'%' {
-                if is_host && byte.is_ascii() && !self.allows_unescaped(byte) {
-                    return Err(format!(
-                        "invalid character {} in host name",
-                        quote(&char::from(byte).to_string())
-                    ));
-                }
-                found.push(byte);
-                at += 1;
-                continue;
-            }
-            let escape = &bytes[at..bytes.len().min(at + 3)];
-            let decoded = std::str::from_utf8(escape)
-                .ok()
-                .filter(|escape| escape.len() == 3 && !escape.contains('+'));
-            let decoded = decoded
-                .and_then(|escape| u8::from_str_radix(&escape[1..], 16).ok())
-                .filter(|decoded| match self {
-                    // A host may escape only non-ASCII bytes and the `%` before an IPv6 zone.
-                    Self::Host => !decoded.is_ascii() || escape == b"%25",
-                    Self::Zone => {
-                        escape == b"%25"
-                            || *decoded == b' '
-                            || Self::Host.allows_unescaped(*decoded)
-                    }
-                    _ => true,
-                });
-            found.push(decoded.ok_or_else(|| {
-                format!("invalid URL escape {}", quote(&*String::from_utf8_lossy(escape)))
-            })?);
-            at += 3;
-        }
-        Ok(found)
-    }
+#[derive(Debug, thiserror::Error)]
+enum Fault {
+    /// The usual cause is `IP:PORT` without a scheme. People search for etcd's message.
+    #[error("first path segment in URL cannot contain colon")]
+    Scheme,
+    #[error("control characters are not allowed")]
+    Control,
+    #[error("the port is not a number")]
+    Port,
+    #[error("brackets must enclose an IPv6 address, and only a port may follow them")]
+    Brackets,
+    #[error(transparent)]
+    Character(#[from] BadCharacter),
 }
 
 impl UrlParts {
-    /// Parses a URL. Also returns the string that Go would print.
+    /// Parses a URL. Also returns its normal form.
     pub fn read(url: &str) -> Result<(Self, String), UrlSyntaxError> {
-        let (address, fragment) = url.split_once('#').unwrap_or((url, ""));
-        let (parts, mut text) = read(address).map_err(|why| UrlSyntaxError(address.into(), why))?;
-        if !fragment.is_empty() {
-            let bytes = Component::Fragment
-                .unescape(fragment)
-                .map_err(|why| UrlSyntaxError(url.into(), why))?;
-            text = format!("{text}#{}", Component::Fragment.re_escape(fragment, &bytes));
-        }
-        Ok((parts, text))
+        Reference::cut(url)
+            .normalize()
+            .map_err(|fault| UrlSyntaxError(url.into(), fault.to_string()))
     }
 
     /// The scheme in lowercase; empty if there is none.
@@ -132,25 +63,18 @@ impl UrlParts {
 
     /// Host and path, escaped to contain no slash: the socket file that the URL names.
     pub fn file(&self) -> String {
-        Component::User.escape(format!("{}{}", self.authority, self.path).as_bytes())
+        USER.encode(self.authority.as_bytes()) + &USER.encode(self.path.as_bytes())
     }
 
     /// The host, without the brackets of an IPv6 address.
     pub fn host(&self) -> &str {
-        let host = self.host_and_port().0;
-        host.strip_prefix('[').and_then(|host| host.strip_suffix(']')).unwrap_or(host)
+        let (host, _) = cut_port(&self.authority);
+        inside_brackets(host).unwrap_or(host)
     }
 
     /// The port as it was written; empty if there is none.
     pub fn port(&self) -> &str {
-        self.host_and_port().1
-    }
-
-    fn host_and_port(&self) -> (&str, &str) {
-        self.authority
-            .rsplit_once(':')
-            .filter(|(_, port)| is_port(port))
-            .unwrap_or((&self.authority, ""))
+        cut_port(&self.authority).1.trim_start_matches(':')
     }
 
     /// The port to connect to, defaulting to the scheme's; `None` if it is out of range.
@@ -158,126 +82,148 @@ impl UrlParts {
         match (self.port(), self.scheme()) {
             ("", "https") => Some(443),
             ("", _) => Some(80),
-            (port, _) => port.parse().ok(),
+            (digits, _) => digits.parse().ok(),
         }
     }
 }
 
-fn is_port(text: &str) -> bool {
-    text.bytes().all(|byte| byte.is_ascii_digit())
+/// The five components of RFC 3986, appendix B, as they were written.
+struct Reference<'a> {
+    scheme: Option<&'a str>,
+    authority: Option<&'a str>,
+    path: &'a str,
+    /// With its `?`.
+    query: &'a str,
+    fragment: &'a str,
 }
 
-/// Parses the part before the fragment.
-fn read(url: &str) -> Result<(UrlParts, String), String> {
-    if url.bytes().any(|byte| byte.is_ascii_control()) {
-        return Err("net/url: invalid control character in URL".into());
+impl<'a> Reference<'a> {
+    fn cut(mut rest: &'a str) -> Self {
+        let scheme = rest.split_once(':').filter(|(name, _)| !name.contains(['/', '?', '#']));
+        let scheme = scheme.map(|(name, after)| {
+            rest = after;
+            name
+        });
+        // Unlike in the RFC, `///a` is all path.
+        let has_authority =
+            rest.starts_with("//") && (scheme.is_some() || !rest.starts_with("///"));
+        let authority = has_authority.then(|| {
+            rest = &rest[2..];
+            take_until(&mut rest, &['/', '?', '#'])
+        });
+        let path = take_until(&mut rest, &['?', '#']);
+        let query = take_until(&mut rest, &['#']);
+        Self { scheme, authority, path, query, fragment: rest.get(1..).unwrap_or_default() }
     }
-    let (scheme, rest) = scheme(url)?;
-    let scheme = scheme.to_ascii_lowercase();
-    let (rest, query) = rest
-        .split_once('?')
-        .map_or((rest, String::new()), |(rest, query)| (rest, format!("?{query}")));
-    let prefix = if scheme.is_empty() { String::new() } else { format!("{scheme}:") };
-    if !rest.starts_with('/') {
-        if !scheme.is_empty() {
-            let text = format!("{prefix}{rest}{query}");
-            return Ok((UrlParts { scheme, ..UrlParts::default() }, text));
+
+    /// Checks each component, and recomposes them (section 5.3).
+    fn normalize(&self) -> Result<(UrlParts, String), Fault> {
+        let mut parts = UrlParts::default();
+        let mut normal = String::new();
+        if let Some(scheme) = self.scheme {
+            parts.scheme = normal_scheme(scheme).ok_or(Fault::Scheme)?;
+            normal = format!("{}:", parts.scheme);
         }
-        if rest.split('/').next().is_some_and(|segment| segment.contains(':')) {
-            return Err("first path segment in URL cannot contain colon".into());
+        if let Some(authority) = self.authority.filter(|text| text.len() + self.path.len() > 0) {
+            let (userinfo, server) =
+                authority.split_at(authority.rfind('@').map_or(0, |at| at + 1));
+            let server = decode_server(server, &parts.scheme)?;
+            normal.extend(["//", &normal_userinfo(userinfo)?, &HOST.encode(&server)]);
+            parts.authority = String::from_utf8_lossy(&server).into_owned();
         }
+        if self.path.bytes().chain(self.query.bytes()).any(|byte| byte.is_ascii_control()) {
+            return Err(Fault::Control);
+        }
+        if self.scheme.is_some() && !self.path.starts_with('/') {
+            // A rootless path, as in `mailto:a@b`, is not interpreted.
+            normal += self.path;
+        } else {
+            parts.path = String::from_utf8_lossy(&PATH.decode(self.path)?).into_owned();
+            let path = repair(self.path, &PATH)?;
+            // Section 4.2: a relative path must not look as if it had a scheme.
+            if Reference::cut(&path).scheme.is_some() {
+                normal += "./";
+            }
+            normal += &path;
+        }
+        normal += self.query;
+        if !self.fragment.is_empty() {
+            normal.extend(["#", &repair(self.fragment, &FRAGMENT)?]);
+        }
+        Ok((parts, normal))
     }
-    let authority =
-        rest.strip_prefix("//").filter(|rest| !scheme.is_empty() || !rest.starts_with('/'));
-    let (user, host, written_path) = match authority {
-        Some(authority) => {
-            let (authority, path) =
-                authority.split_at(authority.find('/').unwrap_or(authority.len()));
-            let (user, host) = authority
-                .rsplit_once('@')
-                .map_or((None, authority), |(user, host)| (Some(user), host));
-            let host = read_host(&scheme, host)?;
-            (user.map(read_user).transpose()?, host, path)
-        }
-        None => (None, Vec::new(), rest),
+}
+
+fn take_until<'a>(rest: &mut &'a str, delimiters: &[char]) -> &'a str {
+    let (taken, left) = rest.split_at(rest.find(delimiters).unwrap_or(rest.len()));
+    *rest = left;
+    taken
+}
+
+/// Section 3.1.
+fn normal_scheme(name: &str) -> Option<String> {
+    let is_valid = name.starts_with(|first: char| first.is_ascii_alphabetic())
+        && name.chars().all(|char| char.is_ascii_alphanumeric() || "+-.".contains(char));
+    is_valid.then(|| name.to_ascii_lowercase())
+}
+
+/// Normalizes `name@`, `name:password@` or nothing.
+fn normal_userinfo(text: &str) -> Result<String, BadCharacter> {
+    let Some(login) = text.strip_suffix('@') else { return Ok(String::new()) };
+    let fields = login.splitn(2, ':').map(|field| Ok(USER.encode(&USER.decode(field)?)));
+    Ok(fields.collect::<Result<Vec<_>, _>>()?.join(":") + "@")
+}
+
+/// Encodes a path or a fragment anew only if it has a character that no URI may have there.
+fn repair(text: &str, alphabet: &Alphabet) -> Result<String, BadCharacter> {
+    let decoded = alphabet.decode(text)?;
+    let is_foreign = |char: char| !char.is_ascii_graphic() || "\"#<>\\^`{|}".contains(char);
+    Ok(if text.contains(is_foreign) { alphabet.encode(&decoded) } else { text.into() })
+}
+
+/// Decodes `host[:port]` (sections 3.2.2 and 3.2.3).
+fn decode_server(text: &str, scheme: &str) -> Result<Vec<u8>, Fault> {
+    let (host, port) = cut_port(text);
+    // The name of a socket file may have more colons, as in `unix://a:1:2`.
+    let allows_colon = !port.is_empty() && !matches!(scheme, "http" | "https");
+    let host = match inside_brackets(host) {
+        Some(literal) => [b"[", &decode_ip_literal(literal)?[..], b"]"].concat(),
+        None if host.contains('[') => return Err(Fault::Brackets),
+        None if host.contains(':') && !allows_colon => return Err(Fault::Port),
+        None => HOST.decode(host)?,
     };
-    let path = Component::Path.unescape(written_path)?;
-    let has_slashes =
-        authority.is_some() && (user.is_some() || !host.is_empty() || !path.is_empty());
-    let text = [
-        prefix.as_str(),
-        if has_slashes { "//" } else { "" },
-        &user.unwrap_or_default(),
-        &Component::Host.escape(&host),
-        &Component::Path.re_escape(written_path, &path),
-        &query,
-    ]
-    .concat();
-    let lossy = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
-    Ok((UrlParts { scheme, authority: lossy(&host), path: lossy(&path) }, text))
+    Ok([&host, port.as_bytes()].concat())
 }
 
-/// Splits off the scheme. It is empty if there is none.
-fn scheme(url: &str) -> Result<(&str, &str), String> {
-    for (at, byte) in url.bytes().enumerate() {
-        match byte {
-            b'a'..=b'z' | b'A'..=b'Z' => {}
-            b'0'..=b'9' | b'+' | b'-' | b'.' if at > 0 => {}
-            b':' if at == 0 => return Err("missing protocol scheme".into()),
-            b':' => return Ok((&url[..at], &url[at + 1..])),
-            _ => break,
-        }
+/// Decodes an IPv6 address with an optional zone (RFC 6874).
+fn decode_ip_literal(literal: &str) -> Result<Vec<u8>, Fault> {
+    let (address, zone) = literal.split_at(literal.find("%25").unwrap_or(literal.len()));
+    if address.parse::<Ipv6Addr>().is_err() || zone == "%25" {
+        return Err(Fault::Brackets);
     }
-    Ok(("", url))
+    Ok([address.as_bytes(), &ZONE.decode(zone)?].concat())
 }
 
-/// Returns the userinfo as Go prints it, including the trailing `@`.
-fn read_user(text: &str) -> Result<String, String> {
-    if !text
-        .bytes()
-        .all(|byte| byte.is_ascii_alphanumeric() || b"-._:~!$&'()*+,;=%@".contains(&byte))
-    {
-        return Err("net/url: invalid userinfo".into());
-    }
-    let each = text
-        .splitn(2, ':')
-        .map(|part| Ok(Component::User.escape(&Component::User.unescape(part)?)));
-    Ok(format!("{}@", each.collect::<Result<Vec<_>, String>>()?.join(":")))
+/// Cuts before a final colon that only digits follow.
+fn cut_port(server: &str) -> (&str, &str) {
+    let host = server.trim_end_matches(|char: char| char.is_ascii_digit()).strip_suffix(':');
+    server.split_at(host.unwrap_or(server).len())
 }
 
-/// Returns host and port, unescaped.
-fn read_host(scheme: &str, text: &str) -> Result<Vec<u8>, String> {
-    let check_port = |port: &str| match port.strip_prefix(':') {
-        Some(digits) if is_port(digits) => Ok(()),
-        None if port.is_empty() => Ok(()),
-        _ => Err(format!("invalid port {} after host", quote(port))),
-    };
-    match text.rfind('[') {
-        None => {}
-        Some(0) => {
-            let (address, port) = text[1..].rsplit_once(']').ok_or("missing ']' in host")?;
-            check_port(port)?;
-            let (address, zone) = address.split_at(address.find("%25").unwrap_or(address.len()));
-            let bytes =
-                [Component::Host.unescape(address)?, Component::Zone.unescape(zone)?].concat();
-            check_address(&String::from_utf8_lossy(&bytes))?;
-            return Ok([b"[", &bytes[..], b"]", port.as_bytes()].concat());
-        }
-        Some(_) => return Err("invalid IP-literal".into()),
-    }
-    // For non-HTTP schemes Go accepts a list of hosts in one URL, as some servers use.
-    let colon = if scheme.starts_with("http") { text.find(':') } else { text.rfind(':') };
-    check_port(&text[colon.unwrap_or(text.len())..])?;
-    Component::Host.unescape(text)
+fn inside_brackets(host: &str) -> Option<&str> {
+    host.strip_prefix('[')?.strip_suffix(']')
 }
 
-/// Only IPv6 addresses have brackets. They may include a zone.
-fn check_address(text: &str) -> Result<(), String> {
-    let (address, zone) =
-        text.split_once('%').map_or((text, None), |(address, zone)| (address, Some(zone)));
-    match address.parse() {
-        Ok(IpAddr::V4(_)) => Err("invalid IP-literal".into()),
-        Ok(IpAddr::V6(_)) if zone != Some("") => Ok(()),
-        _ => Err(format!("invalid host: ParseAddr({}): unable to parse IP", quote(text))),
+#[test]
+fn errors_name_the_fault() {
+    for (url, why) in [
+        ("http://a:x", "the port is not a number"),
+        ("http://[a]:1", "brackets must enclose an IPv6 address, and only a port may follow them"),
+        ("http://a b:1", r#"" " is not allowed in the host"#),
+        ("http://a%41:1", r#""%41" is not allowed in the host"#),
+        ("unix:///a%+1", r#""%+1" is not allowed in the path"#),
+        ("unix:///a\n", "control characters are not allowed"),
+    ] {
+        assert_eq!(UrlParts::read(url), Err(UrlSyntaxError(url.into(), why.into())));
     }
 }

@@ -45,9 +45,9 @@ pub fn check_except(
     assert!(wrong.is_empty(), "{} of {format}:\n{}", wrong.len(), wrong.join("\n"));
 }
 
-/// Cuts off the end of errors that depends on Go's types.
+/// Cuts off the end of errors that depends on Go's types, and the reason why a URL is malformed.
 fn comparable_prefix(error: &str) -> &str {
-    ["ParseAddr(", "invalid map key", "unsupported map key"]
+    ["parse \"", "invalid map key", "unsupported map key"]
         .iter()
         .find_map(|part| Some(&error[..error.find(part)? + part.len()]))
         .unwrap_or(error)

@@ -18,7 +18,7 @@ pub struct Address {
 /// Names with their sorted peer URLs, in the order in which the names appeared.
 pub type Cluster = Vec<(String, Vec<String>)>;
 
-/// Why a URL is invalid. The messages are those of etcd and Go.
+/// Why a URL is invalid. Except for syntax errors, the messages are etcd's.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[allow(missing_docs)]
 pub enum UrlError {
