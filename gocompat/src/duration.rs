@@ -1,16 +1,17 @@
-//! Go's `time.ParseDuration` and `Duration.String`: `1m0s`, `3.948856ms`.
+//! Durations in Go's notation: `1m0s`, `3.948856ms`.
 
+use crate::quote;
 use std::time::Duration;
 
-/// The errors of Go's `time.ParseDuration`.
+/// Why a text is not a duration.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[allow(missing_docs)]
 pub enum DurationError {
-    #[error("time: invalid duration {}", quote_bytes(.0))]
+    #[error("time: invalid duration {}", quote(.0))]
     Invalid(String),
-    #[error("time: missing unit in duration {}", quote_bytes(.0))]
+    #[error("time: missing unit in duration {}", quote(.0))]
     NoUnit(String),
-    #[error("time: unknown unit {} in duration {}", quote_bytes(.0), quote_bytes(.1))]
+    #[error("time: unknown unit {} in duration {}", quote(.0), quote(.1))]
     UnknownUnit(String, String),
 }
 
@@ -22,79 +23,68 @@ impl DurationError {
     }
 }
 
-/// Quotes as Go's `time` package does, which escapes every non-ASCII byte.
-fn quote_bytes(text: &str) -> String {
-    let each = |byte: u8| match byte {
-        b'"' | b'\\' => format!("\\{}", char::from(byte)),
-        b' '..=b'\x7f' => char::from(byte).to_string(),
-        _ => format!("\\x{byte:02x}"),
-    };
-    format!("\"{}\"", text.bytes().map(each).collect::<String>())
-}
+/// Decimal places that count. Multiplied by an hour in nanoseconds, they still fit in an `i128`.
+const DECIMALS: usize = 24;
 
-/// The magnitude of the most negative duration; the largest positive one is one less.
-const NANOS_MAX: u64 = 1 << 63;
-
-/// Go's `time.ParseDuration`. Returns nanoseconds.
+/// Parses a duration into nanoseconds: an optional sign, then either `0` or terms that add up, each
+/// a decimal number with a unit.
 pub fn parse_duration(text: &str) -> Result<i64, DurationError> {
     let invalid = || DurationError::Invalid(text.into());
-    let is_negative = text.starts_with('-');
-    let mut rest = text.strip_prefix(['-', '+']).unwrap_or(text);
-    if rest == "0" {
-        return Ok(0);
-    }
-    if rest.is_empty() {
-        return Err(invalid());
-    }
-    let mut sum = 0_u64;
-    while !rest.is_empty() {
-        let (whole, tail) = rest.split_at(end_of_digits(rest));
-        let (part, tail) = match tail.strip_prefix('.') {
-            Some(tail) => tail.split_at(end_of_digits(tail)),
-            None => ("", tail),
-        };
-        if whole.is_empty() && part.is_empty() {
-            return Err(invalid());
+    let term_nanos = |term: &str| {
+        let unit = term.trim_start_matches(is_numeric);
+        let number = Decimal::parse(&term[..term.len() - unit.len()]).ok_or_else(invalid)?;
+        match unit_nanos(unit) {
+            Some(nanos) => Ok(number.times(nanos.into())),
+            None if unit.is_empty() => Err(DurationError::NoUnit(text.into())),
+            None => Err(DurationError::UnknownUnit(unit.into(), text.into())),
         }
-        let whole =
-            if whole.is_empty() { 0 } else { whole.parse::<u64>().map_err(|_| invalid())? };
-        let (unit, tail) = tail
-            .split_at(tail.find(|c: char| c.is_ascii_digit() || c == '.').unwrap_or(tail.len()));
-        if unit.is_empty() {
-            return Err(DurationError::NoUnit(text.into()));
-        }
-        let nanos =
-            unit_nanos(unit).ok_or_else(|| DurationError::UnknownUnit(unit.into(), text.into()))?;
-        let whole = whole.checked_mul(nanos).ok_or_else(invalid)?;
-        sum = sum
-            .checked_add(whole)
-            .and_then(|sum| sum.checked_add(fraction_nanos(part, nanos)))
-            .filter(|sum| *sum <= NANOS_MAX)
-            .ok_or_else(invalid)?;
-        rest = tail;
-    }
-    match is_negative {
-        true => Ok(0_i64.wrapping_sub_unsigned(sum)),
-        false => i64::try_from(sum).map_err(|_| invalid()),
-    }
+    };
+    let sum = match text.strip_prefix(['+', '-']).unwrap_or(text) {
+        "0" => 0,
+        body => terms(body).try_fold(0_i128, |sum, term| {
+            term_nanos(term).map(|nanos| sum.saturating_add(nanos))
+        })?,
+    };
+    i64::try_from(if text.starts_with('-') { -sum } else { sum }).map_err(|_| invalid())
 }
 
-fn end_of_digits(text: &str) -> usize {
-    text.find(|c: char| !c.is_ascii_digit()).unwrap_or(text.len())
+fn is_numeric(char: char) -> bool {
+    matches!(char, '0'..='9' | '.')
 }
 
-/// Converts the digits after the decimal point to nanoseconds, ignoring those that would overflow.
-fn fraction_nanos(digits: &str, unit: u64) -> u64 {
-    let (mut part, mut scale) = (0_u64, 1.0_f64);
-    for digit in digits.bytes() {
-        let more = part
-            .checked_mul(10)
-            .and_then(|part| part.checked_add((digit - b'0').into()))
-            .filter(|part| *part <= NANOS_MAX);
-        let Some(more) = more else { break };
-        (part, scale) = (more, scale * 10.0);
+/// Splits a text wherever a number follows something else.
+fn terms(text: &str) -> impl Iterator<Item = &str> {
+    let numeric = text.match_indices(is_numeric).map(|(at, _)| at);
+    let ends = numeric.filter(|at| text[..*at].ends_with(|char| !is_numeric(char)));
+    ends.chain([text.len()]).scan(0, |start, end| Some(&text[std::mem::replace(start, end)..end]))
+}
+
+/// A fixed-point number with [`DECIMALS`] places.
+struct Decimal {
+    whole: u64,
+    fraction: i128,
+}
+
+impl Decimal {
+    /// Takes a run of digits and points. One side of the point may be empty.
+    fn parse(run: &str) -> Option<Self> {
+        let (whole, fraction) = run.split_once('.').unwrap_or((run, ""));
+        if matches!(run, "" | ".") || fraction.contains('.') {
+            return None;
+        }
+        Some(Self {
+            whole: format!("0{whole}").parse().ok()?,
+            fraction: format!("{fraction:0<DECIMALS$.DECIMALS$}").parse().ok()?,
+        })
     }
-    (part as f64 * (unit as f64 / scale)) as u64
+
+    /// Rounds down, except for a shortfall beyond the 16th digit: `0.3333333333333333333h` is 20
+    /// minutes.
+    fn times(&self, factor: i128) -> i128 {
+        let part = self.fraction * factor;
+        let tolerance = part / 10_i128.pow(16);
+        i128::from(self.whole) * factor + (part + tolerance) / 10_i128.pow(DECIMALS as u32)
+    }
 }
 
 fn unit_nanos(unit: &str) -> Option<u64> {

@@ -1,6 +1,7 @@
 //! Go's `strconv` for integers and booleans, and the size format of etcd's tools.
 
 use crate::quote::quote;
+use std::num::IntErrorKind;
 
 /// Go's `strconv.NumError`.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -61,28 +62,26 @@ pub fn parse_bool(input: &str) -> Result<bool, NumError<bool>> {
     }
 }
 
+/// Parses digits in `base`, or with base 0 an integer literal of the Go language specification.
 fn magnitude(input: &str, base: u32) -> Result<u64, NumErrorKind> {
-    let (digits, radix, is_prefixed) = match (base, input.as_bytes()) {
-        (_, []) => return Err(NumErrorKind::Syntax),
-        (0, [b'0', b'x' | b'X', _, ..]) => (&input[2..], 16, true),
-        (0, [b'0', b'b' | b'B', _, ..]) => (&input[2..], 2, true),
-        (0, [b'0', b'o' | b'O', _, ..]) => (&input[2..], 8, true),
-        (0, [b'0', ..]) => (input, 8, false),
-        (0, _) => (input, 10, false),
-        _ => (input, base, false),
-    };
-    let mut number = 0_u64;
-    for digit in digits.chars().filter(|digit| base != 0 || *digit != '_') {
-        let digit = digit.to_digit(radix).ok_or(NumErrorKind::Syntax)?;
-        let shifted = number.checked_mul(radix.into());
-        number = shifted
-            .and_then(|number| number.checked_add(digit.into()))
-            .ok_or(NumErrorKind::Range)?;
+    if base == 0 {
+        return literal(&input.to_ascii_lowercase());
     }
-    // An underscore is valid only between two digits or after the prefix.
-    let is_misplaced =
-        digits.ends_with('_') || digits.contains("__") || (digits.starts_with('_') && !is_prefixed);
-    if is_misplaced { Err(NumErrorKind::Syntax) } else { Ok(number) }
+    match u64::from_str_radix(input, base) {
+        _ if input.starts_with('+') => Err(NumErrorKind::Syntax),
+        Err(error) if *error.kind() == IntErrorKind::PosOverflow => Err(NumErrorKind::Range),
+        parsed => parsed.map_err(|_| NumErrorKind::Syntax),
+    }
+}
+
+/// A literal is an optional base prefix and digits, in groups that single underscores separate.
+fn literal(text: &str) -> Result<u64, NumErrorKind> {
+    let prefixed = [("0b", 2), ("0o", 8), ("0x", 16)]
+        .into_iter()
+        .find_map(|(prefix, base)| Some((text.strip_prefix(prefix)?, base)));
+    let (digits, base) = prefixed.unwrap_or((text, if text.starts_with('0') { 8 } else { 10 }));
+    let value = magnitude(&digits.replace('_', ""), base)?;
+    if text.split('_').any(str::is_empty) { Err(NumErrorKind::Syntax) } else { Ok(value) }
 }
 
 /// Parses `512MiB`, `500MB`, `1.5Gi` or a number of bytes. Units ignore case; those with an `i` are
@@ -111,14 +110,15 @@ pub fn parse_size(text: &str) -> Option<u64> {
 
 /// Formats a size in SI units as etcd's tools do: `20 kB`, `2.1 GB`.
 pub fn format_size(size: u64) -> String {
-    const UNITS: [&str; 7] = ["B", "kB", "MB", "GB", "TB", "PB", "EB"];
-    if size < 10 {
+    let prefixes = "kMGTPE".chars().zip((1..=6).map(|power| 1000_u64.pow(power)));
+    let Some((prefix, unit)) = prefixes.take_while(|(_, unit)| *unit <= size).last() else {
         return format!("{size} B");
+    };
+    // Their output is rounded twice: to tenths with ties up, and from 10 on with ties to even.
+    match (size / (unit / 20)).div_ceil(2) {
+        tenths @ ..100 => format!("{}.{} {prefix}B", tenths / 10, tenths % 10),
+        tenths => format!("{} {prefix}B", (tenths as f64 / 10.0).round_ties_even()),
     }
-    let power = size.ilog10() / 3;
-    let value = (size as f64 / 1000f64.powi(power.cast_signed()) * 10.0 + 0.5).floor() / 10.0;
-    let unit = UNITS[power as usize];
-    if value < 10.0 { format!("{value:.1} {unit}") } else { format!("{value:.0} {unit}") }
 }
 
 #[cfg(test)]
@@ -155,6 +155,10 @@ mod tests {
             (0, "0 B"),
             (9, "9 B"),
             (1500, "1.5 kB"),
+            (1050, "1.1 kB"),
+            (10_549, "10 kB"),
+            (11_450, "12 kB"),
+            (u64::MAX, "18 EB"),
             (20_480, "20 kB"),
             (98_304, "98 kB"),
             (999_999, "1000 kB"),
