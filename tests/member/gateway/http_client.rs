@@ -129,8 +129,14 @@ impl Reply {
     }
 }
 
-/// Masks ids, times, and the whitespace that differs between builds of protobuf-go.
+/// Masks ids, times, the wording of JSON syntax errors, and the whitespace that differs between
+/// builds of protobuf-go.
 pub fn masked(text: &str) -> String {
+    for start in ["\"message\":\"invalid character ", "\"message\":\"invalid JSON: "] {
+        if let Some((before, _)) = text.split_once(start) {
+            return masked(&format!("{before}\"message\":\"a syntax error\"}}"));
+        }
+    }
     // etcd's gateway and its server time out simultaneously, and sometimes the server wins.
     let text = text.replace('\u{a0}', " ").replace(
         "stream terminated by RST_STREAM with error code: CANCEL",

@@ -1,7 +1,7 @@
 //! Transcodes JSON request bodies to gRPC bodies, within a memory budget.
 
 use super::super::drain_body;
-use super::json::{self, EofState, JsonScanner, ParseError};
+use super::json::{self, JsonScanner, ParseError};
 use axum::body::Body;
 use bytes::{BufMut, Bytes, BytesMut};
 use http_body::{Body as _, Frame};
@@ -113,17 +113,17 @@ pub async fn read_unary(
         deadline = since.map(|since| {
             since + BODY_READ_TIMEOUT + Duration::from_secs((bytes / MIN_BYTES_PER_SEC) as u64)
         });
-        end = scan.read(&data).transpose().map(|end| end.map(|end| text.len() + end));
         text.extend_from_slice(&data);
+        end = scan.read(&text).transpose();
     }
-    let length = match (end, scan.ending()) {
-        (Some(end), _) => end.map_err(|error| Status::invalid_argument(error.to_string()))?,
-        (None, _) if bytes > max_len => return Ok(too_large(bytes)),
-        (None, EofState::Truncated) => return Err(Status::invalid_argument("unexpected EOF")),
-        (None, EofState::Empty) => return Ok(length_prefix(0)),
-        (None, EofState::Value) => text.len(),
-    };
-    read(&text[..length], kind)
+    if end.is_none() && bytes > max_len {
+        return Ok(too_large(bytes));
+    }
+    match end.or_else(|| json::first_value_end(&text).transpose()) {
+        Some(Ok(end)) => read(&text[..end], kind),
+        Some(Err(error)) => Err(Status::invalid_argument(error.to_string())),
+        None => Ok(length_prefix(0)),
+    }
 }
 
 async fn with_deadline<T>(
@@ -172,8 +172,6 @@ pub struct RequestStream {
     kind: usize,
     text_bytes_max: usize,
     text: BytesMut,
-    /// Bytes of `text` scanned so far.
-    seen: usize,
     scan: JsonScanner,
     ended: bool,
 }
@@ -182,29 +180,18 @@ impl RequestStream {
     /// Reads messages of this type.
     pub fn new(body: Body, kind: usize, bytes_max: usize) -> Self {
         let (text, scan) = (BytesMut::new(), JsonScanner::default());
-        Self {
-            body,
-            kind,
-            text_bytes_max: text_bytes_max(bytes_max),
-            text,
-            seen: 0,
-            scan,
-            ended: false,
-        }
+        Self { body, kind, text_bytes_max: text_bytes_max(bytes_max), text, scan, ended: false }
     }
 
     /// Returns the next request, if it is complete.
     fn next(&mut self) -> Result<Option<Bytes>, Status> {
         let end = self
             .scan
-            .read(&self.text[self.seen..])
+            .read(&self.text)
             .map_err(|error| Status::invalid_argument(error.to_string()))?;
-        let Some(end) = end else {
-            self.seen = self.text.len();
-            return Ok(None);
-        };
-        let request = self.text.split_to(self.seen + end);
-        (self.seen, self.scan) = (0, JsonScanner::default());
+        let Some(end) = end else { return Ok(None) };
+        let request = self.text.split_to(end);
+        self.scan = JsonScanner::default();
         read(&request, self.kind).map(Some)
     }
 }

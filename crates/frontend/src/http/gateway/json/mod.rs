@@ -6,8 +6,8 @@
 //! protobuf chunks -> write -> JSON chunks
 //! ```
 //!
-//! A library would do for well-formed requests. This is hand-written because errors must match
-//! those of Go's libraries, and responses of any size must need little memory.
+//! `serde_json` checks the syntax. The transcoding is hand-written because errors about fields must
+//! match etcd's, and responses of any size must need little memory.
 
 mod error;
 mod number;
@@ -19,7 +19,7 @@ mod write;
 
 pub use error::ParseError;
 pub use read::read;
-pub use scan::{EofState, JsonScanner};
+pub use scan::{JsonScanner, first_value_end};
 pub use write::{JsonWriter, escape};
 
 #[cfg(test)]
@@ -50,13 +50,13 @@ mod tests {
         let kind = SCHEMA.method("etcdserverpb.KV", "Txn").expect("a method").request;
         let decode = |body: &[u8]| TxnRequest::decode(&body[5..]).expect("valid protobuf");
         rusd_testkit::mutate::fuzz(&[TXN.into()], 20_000, |input| {
-            let end = JsonScanner::default().read(input);
+            let end = first_value_end(input).ok().flatten();
             let mut scanner = JsonScanner::default();
-            let by_byte = input.chunks(1).enumerate().find_map(|(at, byte)| {
-                scanner.read(byte).map(|end| end.map(|end| at + end)).transpose()
-            });
-            assert_eq!(by_byte.transpose(), end);
-            let Ok(Some(end)) = end else { return false };
+            match (0..=input.len()).find_map(|length| scanner.read(&input[..length]).transpose()) {
+                Some(by_byte) => assert_eq!(by_byte.ok(), end),
+                None => assert!(end.is_none() || !input.trim_ascii().starts_with(b"{")),
+            }
+            let Some(end) = end else { return false };
             let Ok(body) = read(input[..end].trim_ascii(), kind) else { return false };
             let mut json = Vec::new();
             JsonWriter::new(kind, false).write(&body, &mut json);

@@ -1,40 +1,33 @@
-//! Parses integers in any JSON number notation.
+//! Parses integers in any JSON number notation (RFC 8259, section 6), exactly: a float cannot hold
+//! every 64-bit integer.
 
-use super::scan::{EofState, JsonScanner};
+use super::scan::first_value_end;
 
-/// Maximum digits of a number with a positive exponent, as in Go. No integer type has more.
-const DIGITS_MAX: usize = 20;
+/// 64-bit integers are less than ten to this power. etcd also rejects larger exponents, unless the
+/// number is zero.
+const POWER_MAX: u32 = 20;
 
-/// Parses a JSON number if it is an integer: `100`, `1e2` and `100.0` are equal.
+/// Evaluates a well-formed JSON number if it is an integer: `100`, `1e2` and `100.0` are equal.
 pub fn parse_integer(number: &str) -> Option<i128> {
-    let (negative, size) = number.strip_prefix('-').map_or((false, number), |size| (true, size));
-    let (mantissa, exponent) = size.split_once(['e', 'E']).unwrap_or((size, "0"));
-    let (before, after) = mantissa.split_once('.').unwrap_or((mantissa, ""));
-    let (before, after) = (if before == "0" { "" } else { before }, after.trim_end_matches('0'));
-    if before.is_empty() && after.is_empty() {
-        return Some(0);
-    }
-    let exponent: i32 = exponent.parse().ok()?;
-    let places = usize::try_from(exponent.unsigned_abs()).ok()?;
-    let digits = if exponent >= 0 {
-        let zeros = places.checked_sub(after.len())?;
-        (before.len() + places <= DIGITS_MAX)
-            .then(|| format!("{before}{after}{}", "0".repeat(zeros)))?
-    } else {
-        let kept = before.len().checked_sub(places).filter(|_| after.is_empty())?;
-        let (kept, dropped) = before.split_at(kept);
-        dropped.bytes().all(|digit| digit == b'0').then(|| kept.to_owned())?
-    };
-    let size: i128 = digits.parse().ok()?;
-    Some(if negative { -size } else { size })
+    let (mantissa, exponent) = number.split_once(['e', 'E']).unwrap_or((number, "0"));
+    let point = mantissa.find('.').unwrap_or(mantissa.len());
+    let exponent = exponent.parse::<i64>().ok().filter(|exponent| *exponent <= POWER_MAX.into());
+    // The value is the sum of the nonzero digits, each times the power of ten of its place. One
+    // negative power makes it a fraction.
+    let nonzero = mantissa.bytes().enumerate().filter(|(_, byte)| matches!(byte, b'1'..=b'9'));
+    let terms = nonzero.map(|(at, digit)| {
+        let place = point as i64 - at as i64 - i64::from(at < point);
+        let power = u32::try_from(place.checked_add(exponent?)?).ok()?;
+        (power < POWER_MAX).then(|| i128::from(digit - b'0') * 10_i128.pow(power))
+    });
+    let sum = terms.sum::<Option<i128>>()?;
+    Some(if number.starts_with('-') { -sum } else { sum })
 }
 
 /// Parses an integer from a JSON string, the usual encoding of 64-bit integers.
 pub fn parse_quoted_integer(text: &str) -> Option<i128> {
-    let mut scan = JsonScanner::default();
-    let begins = text.starts_with(|first: char| first == '-' || first.is_ascii_digit());
-    let is_number =
-        begins && scan.read(text.as_bytes()) == Ok(None) && scan.ending() == EofState::Value;
+    let is_number = matches!(text.as_bytes(), [b'-' | b'0'..=b'9', ..])
+        && first_value_end(text.as_bytes()).is_ok_and(|end| end == Some(text.len()));
     if is_number { parse_integer(text) } else { None }
 }
 
@@ -53,6 +46,9 @@ mod tests {
             ("0.5e+1", Some(5)),
             ("100e-2", Some(1)),
             ("18446744073709551615", Some(u64::MAX.into())),
+            ("0e99999999999999999999", Some(0)),
+            ("0.01e21", None),
+            ("0.1e-9223372036854775808", None),
             ("1.5", None),
             ("15e-1", None),
             ("1e-1", None),
