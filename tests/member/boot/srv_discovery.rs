@@ -135,6 +135,9 @@ fn bad_srv_records_give_etcds_errors() {
         ("us.test", Record::Localhost),
         ("_etcd-server._tcp.others.test", server(other, "us.test")),
         ("_etcd-server-ssl._tcp.secure.test", server(ours, "us.test")),
+        // An unusable record is skipped. If all are, the error is that of the last one.
+        ("_etcd-server._tcp.others.test", server(other, "nobody.test")),
+        ("_etcd-server._tcp.lost.test", server(other, "gone.test")),
         ("_etcd-server._tcp.lost.test", server(ours, "nobody.test")),
         ("_etcd-server._tcp.sick.test", Record::ServFail),
     ];

@@ -13,7 +13,6 @@
 
 use rusd_config::{Config, Domain, urls};
 use rusd_transport::dns::{self, LookupError};
-use std::collections::HashMap;
 use std::net::SocketAddr;
 
 const SERVICES: [(&str, &str); 2] = [("https", "etcd-server-ssl"), ("http", "etcd-server")];
@@ -73,7 +72,7 @@ pub async fn cluster(config: &Config, domain: &Domain) -> Result<Discovered, Srv
     let (mut members, mut errors) = (Vec::new(), Vec::new());
     for (scheme, service) in SERVICES {
         let service_name = domain.service(service);
-        let error = match of_service(config, &domain.name, scheme, &service_name).await {
+        let error = match list_members(config, &domain.name, scheme, &service_name).await {
             Ok(found) => {
                 members.extend(found);
                 None
@@ -110,49 +109,72 @@ pub async fn cluster(config: &Config, domain: &Domain) -> Result<Discovered, Srv
 
 /// Returns `NAME=URL` for each record of a service. Unusable records are skipped; it fails if all
 /// are.
-async fn of_service(
+async fn list_members(
     config: &Config,
     domain: &str,
     scheme: &str,
     service: &str,
 ) -> Result<Vec<String>, ServiceError> {
-    let ours = our_addresses(config).await?;
+    let local = LocalMember::resolve(&config.advertise_peer_urls).await?;
     let failed = |error| ServiceError::Records { service: service.into(), error };
     let records = dns::servers(service, domain).await.map_err(|error| failed(error.into()))?;
-    let (mut members, mut last, mut others) = (Vec::new(), None, 0..);
-    for record in records {
-        let address = match dns::address(&record.host, record.port).await {
-            Ok(address) => address,
-            Err(error) => {
-                last = Some(error.into());
-                continue;
-            }
-        };
-        let url = format!("{scheme}://{}:{}", record.host.trim_end_matches('.'), record.port);
-        let expected = ours.get(&address);
-        let name = expected.map(|_| config.name.clone()).filter(|name| !name.is_empty());
-        let name =
-            name.or_else(|| others.next().map(|number| number.to_string())).unwrap_or_default();
-        match expected.filter(|ours| !ours.starts_with(&format!("{scheme}:"))) {
-            Some(ours) => {
-                last =
-                    Some(RecordError::Scheme { url, service: service.into(), ours: (*ours).into() })
-            }
-            None => members.push(format!("{name}={url}")),
-        }
+    let mut peers = Vec::new();
+    for record in &records {
+        peers.push(local.identify(record, scheme, service).await);
     }
-    match last {
-        Some(error) if members.is_empty() => Err(failed(error)),
+    let members = name_peers(peers.iter().flatten(), &config.name);
+    match peers.pop() {
+        Some(Err(error)) if members.is_empty() => Err(failed(error)),
         _ => Ok(members),
     }
 }
 
-/// Returns our peer URLs by address. Unix sockets have none.
-async fn our_addresses(config: &Config) -> Result<HashMap<SocketAddr, &str>, LookupError> {
-    let mut ours = HashMap::new();
-    for text in &config.advertise_peer_urls {
-        let Some((host, port)) = urls::host_and_port(text) else { continue };
-        ours.insert(dns::address(&host, port).await?, text.as_str());
+/// The peer URL that a record stands for.
+enum Peer {
+    Local(String),
+    Remote(String),
+}
+
+/// Remote peers are numbered from 0 within each service.
+fn name_peers<'a>(peers: impl Iterator<Item = &'a Peer>, local_name: &str) -> Vec<String> {
+    let mut numbers = 0_usize..;
+    let named = peers.filter_map(|peer| match peer {
+        Peer::Local(url) => Some(format!("{local_name}={url}")),
+        Peer::Remote(url) => numbers.next().map(|number| format!("{number}={url}")),
+    });
+    named.collect()
+}
+
+/// This member's peer URLs with their addresses. Unix sockets have none.
+struct LocalMember<'a>(Vec<(&'a str, SocketAddr)>);
+
+impl<'a> LocalMember<'a> {
+    async fn resolve(advertised: &'a [String]) -> Result<Self, LookupError> {
+        let mut resolved = Vec::new();
+        for url in advertised {
+            if let Some((host, port)) = urls::host_and_port(url) {
+                resolved.push((url.as_str(), dns::address(&host, port).await?));
+            }
+        }
+        Ok(Self(resolved))
     }
-    Ok(ours)
+
+    /// Compares addresses, because a record may call this member's host by another name.
+    async fn identify(
+        &self,
+        record: &dns::Server,
+        scheme: &str,
+        service: &str,
+    ) -> Result<Peer, RecordError> {
+        let target = dns::address(&record.host, record.port).await?;
+        let prefix = format!("{scheme}://");
+        let url = format!("{prefix}{}:{}", record.host.trim_end_matches('.'), record.port);
+        match self.0.iter().rfind(|(_, address)| *address == target) {
+            None => Ok(Peer::Remote(url)),
+            Some((ours, _)) if ours.starts_with(&prefix) => Ok(Peer::Local(url)),
+            Some(&(ours, _)) => {
+                Err(RecordError::Scheme { url, service: service.into(), ours: ours.into() })
+            }
+        }
+    }
 }
