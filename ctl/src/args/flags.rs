@@ -1,6 +1,7 @@
 //! Flag parsing as in pflag: `--name value`, `--name=value`, `-n value` and `-nvalue`, interspersed
 //! with positional arguments.
 
+use super::mention::Mention;
 use super::{Arg, text};
 use std::time::Duration;
 
@@ -144,71 +145,34 @@ impl Flags {
     /// # Errors
     /// pflag's message for an invalid flag.
     pub fn parse(&mut self, args: &[Arg]) -> Result<Vec<Arg>, String> {
-        let (mut rest, mut args) = (Vec::new(), args.iter());
-        while let Some(arg) = args.next() {
-            match &arg[..] {
-                b"--" => {
-                    rest.extend(args.cloned());
+        let mut positional = Vec::new();
+        let mut words = args.iter();
+        while let Some(word) = words.next().filter(|word| *word != b"--") {
+            let mut mentions = Mention::all_in(word).peekable();
+            if mentions.peek().is_none() {
+                positional.push(word.clone());
+            }
+            for mention in mentions {
+                let index = match mention {
+                    Mention::Long { name, .. } => self.index(&text(name)),
+                    Mention::Short { letter, .. } => self.index_of_shorthand(letter),
+                };
+                let index = index.ok_or_else(|| mention.unknown(word))?;
+                let is_switch = self.0[index].flag.is_switch();
+                if let Some(value) = mention.attached_value(is_switch) {
+                    self.set(index, value)?;
                     break;
                 }
-                [b'-', b'-', long @ ..] => self.long(long, &mut args)?,
-                [b'-', shorthands @ ..] if !shorthands.is_empty() => {
-                    self.shorthands(shorthands, &mut args)?
-                }
-                _ => rest.push(arg.clone()),
+                let value =
+                    if is_switch { Some(&b"true"[..]) } else { words.next().map(Vec::as_slice) };
+                self.set(
+                    index,
+                    value.ok_or_else(|| format!("flag needs an argument: {mention}"))?,
+                )?;
             }
         }
-        Ok(rest)
-    }
-
-    fn long<'a>(
-        &mut self,
-        long: &[u8],
-        args: &mut impl Iterator<Item = &'a Arg>,
-    ) -> Result<(), String> {
-        if matches!(long[0], b'-' | b'=') {
-            return Err(format!("bad flag syntax: --{}", text(long)));
-        }
-        let equals = long.iter().position(|byte| *byte == b'=');
-        let name = text(&long[..equals.unwrap_or(long.len())]);
-        let index = self.index(&name).ok_or_else(|| format!("unknown flag: --{name}"))?;
-        let value = match equals {
-            Some(at) => &long[at + 1..],
-            None if self.0[index].flag.is_switch() => b"true",
-            None => args.next().ok_or_else(|| format!("flag needs an argument: --{name}"))?,
-        };
-        self.set(index, value)
-    }
-
-    fn shorthands<'a>(
-        &mut self,
-        mut shorthands: &[u8],
-        args: &mut impl Iterator<Item = &'a Arg>,
-    ) -> Result<(), String> {
-        while let Some((shorthand, rest)) = shorthands.split_first() {
-            let quoted = || {
-                format!(
-                    "{} in -{}",
-                    rusd_gocompat::quote_char(char::from(*shorthand)),
-                    text(shorthands)
-                )
-            };
-            let index = self
-                .index_of_shorthand(*shorthand)
-                .ok_or_else(|| format!("unknown shorthand flag: {}", quoted()))?;
-            let (value, left): (&[u8], &[u8]) = match rest {
-                [b'=', value @ ..] if !value.is_empty() => (value, b""),
-                _ if self.0[index].flag.is_switch() => (b"true", rest),
-                [] => (
-                    args.next().ok_or_else(|| format!("flag needs an argument: {}", quoted()))?,
-                    b"",
-                ),
-                value => (value, b""),
-            };
-            self.set(index, value)?;
-            shorthands = left;
-        }
-        Ok(())
+        positional.extend(words.cloned());
+        Ok(positional)
     }
 
     fn set(&mut self, index: usize, value: &[u8]) -> Result<(), String> {

@@ -5,6 +5,7 @@
 //! | file | contents |
 //! |---|---|
 //! | `flags.rs` | flag parsing and values |
+//! | `mention.rs` | the flags that one argument names |
 //! | `command.rs` | the command tree and command resolution |
 //! | `help.rs` | usage and help |
 //! | `complete.rs` | shell completion |
@@ -13,6 +14,7 @@ mod command;
 mod complete;
 mod flags;
 mod help;
+mod mention;
 
 pub use command::{Command, CommandPath, DEFAULT_COMMAND, find};
 pub use complete::{complete, script};
