@@ -1,42 +1,14 @@
-//! Certification path building and validation (RFC 5280, section 6).
+//! Certification path building: a depth-first search from the leaf to a trust anchor (RFC 4158).
 //!
-//! The peer may have sent irrelevant certificates, in any order. So every certificate with a
-//! matching name is tried as the issuer, trusted ones first.
+//! The peer may have sent irrelevant certificates, in any order, so names only suggest the edges of
+//! the graph. `validation.rs` decides which of them hold.
 
-use super::{Certificate, policies};
+use super::Certificate;
+use super::validation::{ChainError, Purpose, certifies};
 use std::collections::{HashMap, HashSet};
 
-/// Maximum number of issuers tried per verification, as in Go. Each may cost a signature check.
+/// Maximum number of issuers tried per verification, as in etcd. Each may cost a signature check.
 const MAX_SIGNATURE_CHECKS: u32 = 100;
-/// Extended key usages: 1.3.6.1.5.5.7.3.1 and 2, and 2.5.29.37.0.
-const SERVER_AUTH: &[u8] = &[0x2b, 6, 1, 5, 5, 7, 3, 1];
-const CLIENT_AUTH: &[u8] = &[0x2b, 6, 1, 5, 5, 7, 3, 2];
-const ANY_USAGE: &[u8] = &[0x55, 0x1d, 37, 0];
-
-/// Why a certificate isn't trusted, with Go's messages.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum ChainError {
-    #[error("x509: certificate signed by unknown authority")]
-    UnknownAuthority,
-    #[error("x509: certificate has expired or is not yet valid")]
-    Expired,
-    #[error("x509: certificate is not authorized to sign other certificates")]
-    NoAuthority,
-    #[error("x509: too many intermediates for path length constraint")]
-    TooLong,
-    #[error("x509: signature check attempts limit reached while verifying certificate chain")]
-    TooManyTries,
-    #[error("x509: certificate specifies an incompatible key usage")]
-    Usage,
-    #[error("x509: a root or intermediate certificate is not authorized to sign for this name")]
-    NameConstraints,
-    #[error("x509: no valid chains built")]
-    Policies,
-    #[error("x509: unhandled critical extension")]
-    UnhandledCriticalExtension,
-    #[error("{0}")]
-    Host(String),
-}
 
 /// The trust anchors.
 #[derive(Debug, Default)]
@@ -71,144 +43,70 @@ pub fn verify(
     host: Option<&str>,
     now_secs: i64,
 ) -> Result<(), ChainError> {
-    leaf.is_usable(now_secs)?;
-    if let Some(host) = host.filter(|host| !leaf.matches_host(host)) {
-        return Err(ChainError::Host(leaf.host_mismatch_error(host)));
-    }
-    let usage = if host.is_some() { SERVER_AUTH } else { CLIENT_AUTH };
-    // This is how self-signed certificates are trusted, whether they are CAs or not.
-    if roots.listed.contains(&leaf.whole) {
-        return check_chain(&[leaf], usage);
-    }
-    let mut search = PathBuilder {
-        sent,
-        roots,
-        usage,
-        now_secs,
-        tries_left: MAX_SIGNATURE_CHECKS,
-        refusal: None,
-    };
-    if search.extend_to_root(&mut vec![leaf]) {
-        Ok(())
-    } else {
-        Err(search.refusal.unwrap_or(ChainError::UnknownAuthority))
-    }
-}
-
-struct PathBuilder<'a> {
-    sent: &'a [Certificate],
-    roots: &'a Roots,
-    usage: &'static [u8],
-    now_secs: i64,
-    tries_left: u32,
-    /// Why the first issuer with a valid signature was rejected.
-    refusal: Option<ChainError>,
-}
-
-impl<'a> PathBuilder<'a> {
-    /// Whether the chain can be extended to a root.
-    fn extend_to_root(&mut self, chain: &mut Vec<&'a Certificate>) -> bool {
-        let Some(last) = chain.last().copied() else { return false };
-        let trusted = self.roots.by_subject.get(&last.issuer).into_iter().flatten();
-        let sent = self.sent.iter().filter(|sent| sent.subject == last.issuer);
-        let mut issuers: Vec<(bool, &Certificate)> =
-            trusted.map(|root| (true, root)).chain(sent.map(|sent| (false, sent))).collect();
-        // Among issuers with the same name, try the one with the matching key id first.
-        issuers.sort_by_key(|(is_root, issuer)| {
-            let lacks_key_id = issuer.key_id.is_empty() || last.issuer_key_id.is_empty();
-            (!is_root, issuer.key_id != last.issuer_key_id, !lacks_key_id)
-        });
-        for (is_root, issuer) in issuers {
-            let Some(left) = self.tries_left.checked_sub(1) else {
-                self.refusal.get_or_insert(ChainError::TooManyTries);
-                return false;
-            };
-            self.tries_left = left;
-            if is_in(issuer, chain) || !issuer.has_signed(last) {
-                continue;
-            }
-            if let Err(refusal) = issuer.check_issuer(chain.len() - 1, is_root, self.now_secs) {
-                self.refusal.get_or_insert(refusal);
-                continue;
-            }
-            chain.push(issuer);
-            if !is_root && self.extend_to_root(chain) {
-                return true;
-            }
-            if is_root {
-                match check_chain(chain, self.usage) {
-                    Ok(()) => return true,
-                    Err(refusal) => _ = self.refusal.get_or_insert(refusal),
-                }
-            }
-            chain.pop();
+    let purpose = Purpose { host, now_secs };
+    // A leaf that is in the CA file is a complete path, whether it is a CA or not.
+    let is_anchor = roots.listed.contains(&leaf.whole);
+    let mut frontier = vec![Node { certificate: leaf, depth: 0, is_anchor }];
+    let mut path = Vec::new();
+    let mut first_fault = None;
+    // The leaf takes one round, and each issuer another.
+    for _ in 0..=MAX_SIGNATURE_CHECKS {
+        let Some(node) = frontier.pop() else { break };
+        path.truncate(node.depth);
+        if !node.continues(&path) {
+            continue;
         }
-        false
-    }
-}
-
-impl Certificate {
-    /// Whether it is allowed to sign certificates, and has signed `other`.
-    fn has_signed(&self, other: &Self) -> bool {
-        // Only a version 3 certificate can have basic constraints.
-        let is_ca = self.basic_constraints.map_or(self.version < 3, |(is_ca, _)| is_ca);
-        let signed = &other.whole[other.signed.clone()];
-        is_ca
-            && self.may_sign
-            && other
-                .scheme
-                .is_some_and(|scheme| self.key.has_signed(signed, scheme, &other.signature))
-    }
-
-    /// The checks that apply to every certificate of a chain.
-    fn is_usable(&self, now_secs: i64) -> Result<(), ChainError> {
-        match self.has_unknown_critical_extension {
-            true => Err(ChainError::UnhandledCriticalExtension),
-            false if self.is_valid_at(now_secs) => Ok(()),
-            false => Err(ChainError::Expired),
+        path.push(node.certificate);
+        match purpose.check(&path, node.is_anchor) {
+            Ok(()) if node.is_anchor => return Ok(()),
+            Ok(()) => frontier.extend(node.successors(sent, roots).into_iter().rev()),
+            Err(fault) => first_fault = first_fault.or(Some(fault)),
         }
     }
-
-    /// Checks that it may be the issuer above a chain with `cas` intermediates. Unless it is a
-    /// root, it must have basic constraints.
-    fn check_issuer(&self, cas: usize, is_root: bool, now_secs: i64) -> Result<(), ChainError> {
-        self.is_usable(now_secs)?;
-        match self.basic_constraints {
-            None if !is_root => Err(ChainError::NoAuthority),
-            Some((_, Some(below))) if cas as u64 > below => Err(ChainError::TooLong),
-            _ => Ok(()),
-        }
-    }
-}
-
-/// Loop detection for cross-signed CAs. Certificates count as the same if their names and key are.
-fn is_in(issuer: &Certificate, chain: &[&Certificate]) -> bool {
-    chain.iter().any(|one| {
-        one.subject == issuer.subject
-            && one.encoded_key == issuer.encoded_key
-            && one.names == issuer.names
+    Err(match first_fault {
+        Some(fault) => fault,
+        None if frontier.is_empty() => ChainError::UnknownAuthority,
+        None => ChainError::TooManyTries,
     })
 }
 
-/// The checks that apply to a whole chain, which ends at a trust anchor.
-fn check_chain(chain: &[&Certificate], usage: &[u8]) -> Result<(), ChainError> {
-    let allows = |certificate: &&Certificate| {
-        certificate.extended_key_usages.is_empty()
-            || certificate.extended_key_usages.iter().any(|own| own == usage || own == ANY_USAGE)
-    };
-    let limited = chain.iter().enumerate().filter_map(|(at, above)| {
-        above.name_constraints.as_ref().map(|limits| (&chain[..at], limits))
-    });
-    if !policies::are_valid(chain) {
-        Err(ChainError::Policies)
-    } else if !chain.iter().all(allows) {
-        Err(ChainError::Usage)
-    } else if !limited
-        .into_iter()
-        .all(|(below, limits)| below.iter().all(|certificate| limits.allow(certificate)))
-    {
-        Err(ChainError::NameConstraints)
-    } else {
-        Ok(())
+/// A certificate that is yet to be tried at one position of the path.
+struct Node<'a> {
+    certificate: &'a Certificate,
+    /// The number of certificates below it.
+    depth: usize,
+    is_anchor: bool,
+}
+
+impl<'a> Node<'a> {
+    /// Whether it has issued the last certificate of the path, and closes no loop: no combination
+    /// of names and key may repeat (section 2.4.2).
+    fn continues(&self, path: &[&'a Certificate]) -> bool {
+        let entity = |one: &'a Certificate| (&one.subject, &one.names, &one.encoded_key);
+        path.iter().all(|below| entity(below) != entity(self.certificate))
+            && path.last().is_none_or(|subject| certifies(self.certificate, subject))
+    }
+
+    /// The certificates with its issuer's name, the most promising first. Key identifiers only
+    /// order them, since they may be wrong (section 3.5.12).
+    fn successors(&self, sent: &'a [Certificate], roots: &'a Roots) -> Vec<Self> {
+        let Certificate { issuer, issuer_key_id, .. } = self.certificate;
+        let doubt = |node: &Self| match (&node.certificate.key_id[..], &issuer_key_id[..]) {
+            (offered, wanted) if offered == wanted => 0,
+            ([], _) | (_, []) => 1,
+            _ => 2,
+        };
+        let anchors = roots.by_subject.get(issuer).map_or(&[][..], Vec::as_slice);
+        let mut nodes = Vec::new();
+        for (pool, is_anchor) in [(anchors, true), (sent, false)] {
+            let named = pool.iter().filter(|one| one.subject == *issuer);
+            nodes.extend(named.map(|certificate| Self {
+                certificate,
+                depth: self.depth + 1,
+                is_anchor,
+            }));
+        }
+        nodes.sort_by_key(|node| (!node.is_anchor, doubt(node)));
+        nodes
     }
 }

@@ -15,7 +15,7 @@
 //! |---|---|
 //! | `der.rs` | the DER reader |
 //! | `certificate.rs` | a certificate and its extensions |
-//! | `chain.rs` | path building and validation |
+//! | `chain.rs`, `validation.rs` | path building and path validation |
 //! | `hosts.rs` | hostname verification |
 //! | `name_constraints.rs`, `policies.rs` | name constraints and certificate policies |
 //! | `names.rs` | formatting of subject, issuer and dates |
@@ -38,11 +38,13 @@ mod policies;
 mod signature;
 #[cfg(test)]
 pub(super) mod tests;
+mod validation;
 
 pub use certificate::Certificate;
-pub(super) use chain::{ChainError, Roots, verify};
+pub(super) use chain::{Roots, verify};
 pub(super) use crl::revoked;
 pub use signature::{Curve, Hash, Key, Scheme};
+pub(super) use validation::ChainError;
 
 /// Returns the first DER SEQUENCE in `bytes`.
 pub(super) fn first(bytes: &[u8]) -> Option<&[u8]> {
