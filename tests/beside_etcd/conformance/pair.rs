@@ -16,6 +16,22 @@ const EXTENSION_MAX_SECS: i64 = 4;
 /// remaining time that it has stored.
 pub const MAX_RESTARTED_TTL_DIFF_SECS: i64 = 50_000;
 
+/// How many seeds a random comparison tries. Few of them make etcd fail.
+const MAX_ATTEMPTS: u64 = 10;
+
+/// Repeats a random comparison with the following seeds until it returns true, which says that etcd
+/// took part to the end. Panics if it never does.
+pub async fn until_etcd_survives(compare: impl AsyncFn(u64) -> bool) {
+    let first = rusd_testkit::seed();
+    for seed in (0..MAX_ATTEMPTS).map(|attempt| first.wrapping_add(attempt)) {
+        if compare(seed).await {
+            return;
+        }
+        eprintln!("etcd has failed with the seed {seed}, so the comparison is incomplete");
+    }
+    panic!("etcd has failed in all {MAX_ATTEMPTS} attempts");
+}
+
 /// Both clusters, which get the same requests.
 pub struct Pair {
     pub etcd: Cluster,
@@ -130,4 +146,10 @@ pub fn with_time_of(etcd: &Outcome, rusd: Outcome, apart_max_secs: i64) -> Outco
 
 fn number_after(text: &str, name: &str) -> Option<i64> {
     text.split_once(name)?.1.split(',').next()?.parse().ok()
+}
+
+#[tokio::test]
+#[should_panic(expected = "etcd has failed in all")]
+async fn a_comparison_that_never_completes_fails() {
+    until_etcd_survives(async |_| false).await;
 }

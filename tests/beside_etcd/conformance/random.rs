@@ -4,12 +4,11 @@
 use crate::conformance::build::range;
 use crate::conformance::call::Call;
 use crate::conformance::generate::Generator;
-use crate::conformance::pair::Pair;
+use crate::conformance::pair::{Pair, until_etcd_survives};
 use crate::conformance::recreated::Recreated;
 use crate::conformance::watching::{Seen, Streams};
 use rusd::pb::etcdserverpb::HashKvRequest;
 use rusd::pb::etcdserverpb::watch_request::RequestUnion;
-use rusd_testkit::seed;
 
 fn number(name: &str, default: u64) -> u64 {
     std::env::var(name).ok().and_then(|text| text.parse().ok()).unwrap_or(default)
@@ -50,24 +49,32 @@ async fn step(pair: &Pair, generator: &mut Generator, sent: &mut SentRequests, c
 
 #[tokio::test]
 async fn any_request_after_any_other() {
-    let mut generator = Generator::new(seed());
+    until_etcd_survives(compare_responses).await;
+}
+
+async fn compare_responses(seed: u64) -> bool {
+    let mut generator = Generator::new(seed);
     let pair = Pair::start(&[]).await;
     let mut sent = SentRequests::default();
     for _ in 0..number("CONFORM_STEPS", 3000) {
         let call = generator.call();
         if !step(&pair, &mut generator, &mut sent, call).await {
-            return;
+            return false;
         }
     }
     pair.same(range("\0", "\0")).await;
-    step(&pair, &mut generator, &mut sent, HashKvRequest { revision: 0 }.into()).await;
+    step(&pair, &mut generator, &mut sent, HashKvRequest { revision: 0 }.into()).await
 }
 
 /// Watches begin at any revision, and nothing is compacted. Each watch must see the same events in
 /// the same order from both servers.
 #[tokio::test]
 async fn what_watchers_see() {
-    let mut generator = Generator::new(seed());
+    until_etcd_survives(compare_events).await;
+}
+
+async fn compare_events(seed: u64) -> bool {
+    let mut generator = Generator::new(seed);
     let pair = Pair::start(&[]).await;
     let mut sent = SentRequests::default();
     let mut streams = Streams::open(&pair);
@@ -92,7 +99,7 @@ async fn what_watchers_see() {
         let call = generator.call();
         if !matches!(call, Call::Compact(_)) && !step(&pair, &mut generator, &mut sent, call).await
         {
-            return;
+            return false;
         }
     }
     for (stream, seen) in streams.0.iter_mut().zip(&mut seen) {
@@ -101,4 +108,5 @@ async fn what_watchers_see() {
     let [etcd, rusd] = seen;
     Seen::assert_same(&etcd, &rusd);
     assert!(etcd.count() > 100, "something was seen");
+    true
 }

@@ -18,6 +18,7 @@ mod reply;
 mod scenario;
 mod steps;
 
+use crate::conformance::pair::until_etcd_survives;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use rusd_testkit::seed;
@@ -43,11 +44,12 @@ fn plan(seed: u64, until: Instant) -> Plan {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn thousands_of_keys_are_the_same() {
-    let until = Instant::now() + Duration::from_secs(12);
-    Scenario::begin(Plan { keys: 12_000, bytes_max: 100_000, ..plan(seed(), until) })
-        .await
-        .run()
-        .await;
+    until_etcd_survives(async |seed| {
+        let until = Instant::now() + Duration::from_secs(12);
+        let plan = Plan { keys: 12_000, bytes_max: 100_000, ..plan(seed, until) };
+        Scenario::begin(plan).await.run().await
+    })
+    .await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -66,4 +68,5 @@ async fn scenarios_until_the_deadline() {
         "\n{stories} stories without a difference; in {} of them etcd died of a txn",
         stories - whole
     );
+    assert!(whole > 0, "etcd has failed in every scenario: run longer, or with another seed");
 }
