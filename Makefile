@@ -123,7 +123,7 @@ upgrade: releases ## rolling upgrade and rollback under load, and downgrade to t
 .PHONY: mixed
 mixed: ## the canary and `rusd to-etcd` against etcd 3.5, 3.6 and 3.7; the full disk needs root
 	tools/build.sh etcdctl etcdutl bbolt etcd former-etcd oldest-etcd
-	$(cargo_test) --test beside_etcd -- --include-ignored mixed:: etcd_files::preflight
+	$(cargo_test) --test beside_etcd -- --include-ignored mixed:: etcd_files::preflight etcd_files::tail
 
 .PHONY: envelope envelope-corners
 envelope: build ## etcd and rusd with slow networks, disks and CPUs, into docs/envelope.md; ONLY='rtt-*' prints some cells; needs root

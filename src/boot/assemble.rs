@@ -251,7 +251,9 @@ async fn open(
     // Nothing was acknowledged since startup, so the process may exit in the middle, as if killed.
     let opened = stop.run_until_cancelled(opening).await.ok_or(BootError::Stopped)?;
     let mut opened = opened.map_err(|error| BootError::Threads(std::io::Error::other(error)))??;
-    raft::run_blocking(|| TakeOver::new(config).finish_wal_dir(&stored));
+    if config.wal_dir.is_some() {
+        raft::run_blocking(|| TakeOver::new(config).finish_wal_dir(&stored));
+    }
     if config.force_new_cluster {
         force_new_cluster::force(config, dialer, &stored, &mut opened).await?;
     }

@@ -27,10 +27,10 @@ async fn start(cluster: &mut Cluster) {
     cluster.wait_ready(0).await;
 }
 
-/// Takes over etcd 3.6 after `work`, and again with the database from before it.
-async fn compare(work: impl AsyncFnOnce(&mut Cluster)) {
+/// Takes over this etcd after `work`, and again with the database from before it.
+async fn compare(etcd: &str, work: impl AsyncFnOnce(&mut Cluster)) {
     let mut cluster = etcd_cluster(1, &["--bcrypt-cost=4"]);
-    cluster.members[0].binary = tool("former-etcd");
+    cluster.members[0].binary = tool(etcd);
     start(&mut cluster).await;
     ctl(&cluster, "role add r");
     client(&cluster).lease.lease_grant(grant(7, 3600)).await.expect("a lease");
@@ -63,7 +63,25 @@ async fn compare(work: impl AsyncFnOnce(&mut Cluster)) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn grants_and_the_leased_and_nested_txns_of_a_user() {
-    Box::pin(compare(async |cluster| {
+    requests_of_a_user("etcd").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn accepted_and_rejected_membership_changes_are_followed() {
+    membership_changes("etcd").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "make mixed"]
+async fn the_same_from_older_releases() {
+    for etcd in ["former-etcd", "oldest-etcd"] {
+        requests_of_a_user(etcd).await;
+        membership_changes(etcd).await;
+    }
+}
+
+async fn requests_of_a_user(etcd: &str) {
+    Box::pin(compare(etcd, async |cluster| {
         for line in [
             "role grant-permission r read a",
             "role grant-permission r read a b",
@@ -71,6 +89,7 @@ async fn grants_and_the_leased_and_nested_txns_of_a_user() {
             "user add root:p",
             "user add ann:p",
             "user grant-role ann r",
+            "user grant-role root root",
             "auth enable",
         ] {
             ctl(cluster, line);
@@ -91,9 +110,8 @@ async fn grants_and_the_leased_and_nested_txns_of_a_user() {
     .await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn accepted_and_rejected_membership_changes() {
-    Box::pin(compare(async |cluster| {
+async fn membership_changes(etcd: &str) {
+    Box::pin(compare(etcd, async |cluster| {
         let [first, second, third] = [(); 3].map(|()| cluster.add(&[]));
         let id = add_with_retry(cluster, 0, first, true).await;
         add(cluster, 0, first, false).await.expect_err("the URL is taken");
