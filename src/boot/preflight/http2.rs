@@ -6,6 +6,7 @@
 //! | status 400, without a body or a header of its own | etcd, so the bytes arrive unchanged |
 //! | any other reply in HTTP/1 | a proxy for HTTP/1 |
 //! | HTTP/2, in which etcd's `/version` is served | a proxy that translates to HTTP/1 |
+//! | none over TLS, but that status 400 to a near miss | etcd 3.5, whose gRPC server hangs up |
 //! | other HTTP/2 | rusd, the gRPC server of an older etcd, or a proxy that keeps the protocol |
 
 use rusd_transport::Dialer;
@@ -17,6 +18,8 @@ use tower::ServiceExt;
 
 /// The client preface, with its empty SETTINGS frame.
 const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0";
+/// HTTP/2's request line, without the rest by which etcd 3.5 recognizes gRPC.
+const NEAR_MISS: &[u8] = b"PRI * HTTP/2.0\r\n\r\n--\r\n\r\n";
 const SETTINGS: u8 = 4;
 const TIMEOUT: Duration = Duration::from_secs(10);
 /// etcd's reply has about a hundred.
@@ -24,12 +27,16 @@ const MAX_REPLY_BYTES: u64 = 4096;
 
 /// False if a proxy is known to be in the way.
 pub async fn passes(dialer: &Dialer, url: &str, runs_rusd: bool) -> io::Result<bool> {
-    tokio::time::timeout(TIMEOUT, probe(dialer, url, runs_rusd)).await?
+    let send = |request| tokio::time::timeout(TIMEOUT, probe(dialer, url, request, runs_rusd));
+    match send(PREFACE).await? {
+        Err(_) if !runs_rusd && url.starts_with("https:") => send(NEAR_MISS).await?,
+        result => result,
+    }
 }
 
-async fn probe(dialer: &Dialer, url: &str, runs_rusd: bool) -> io::Result<bool> {
+async fn probe(dialer: &Dialer, url: &str, request: &[u8], runs_rusd: bool) -> io::Result<bool> {
     let mut stream = dialer.dial(&[url.to_owned()]).await?;
-    stream.write_all(PREFACE).await?;
+    stream.write_all(request).await?;
     stream.flush().await?;
     let mut reply = BufReader::new(stream.take(MAX_REPLY_BYTES));
     // A frame's header is as long as HTTP/1's version and the blank after it.

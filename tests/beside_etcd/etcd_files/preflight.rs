@@ -278,3 +278,17 @@ async fn a_restore_asks_if_the_flags_contradict_a_snapshot_of_etcd() {
     serve(&mut cluster).await;
     assert_eq!(members(&client(&cluster)).await.expect("members").len(), 1);
 }
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "make mixed"]
+async fn no_release_is_taken_for_a_proxy_over_tls() {
+    for etcd in ["oldest-etcd", "former-etcd", "etcd"] {
+        let mut cluster = etcd_cluster(2, &["--peer-auto-tls"]);
+        for member in &mut cluster.members {
+            (member.binary, member.peer_scheme) = (tool(etcd), "https");
+        }
+        cluster.initial_cluster = cluster.peers();
+        serve(&mut cluster).await;
+        assert_dry_run(&cluster, 0, "2 run etcd, with equal hashes");
+    }
+}

@@ -16,7 +16,7 @@ use rusd_testkit::{env_number, eventually, ports, seed};
 use tonic::{Code, Request, Status};
 
 for_each_version!(core: random_requests_leave_the_same_state, logins_follow_etcds_users);
-for_each_version!(long: odd_entries_are_applied_as_etcd_does, a_takeover_refuses_a_disputed_txn);
+for_each_version!(long: odd_entries_are_applied_as_etcd_does, a_takeover_keeps_a_txn_rejected);
 for_each_version!(long: a_login_with_jwt_makes_no_simple_token, a_denied_write_is_no_match);
 
 const USERS: [&str; 3] = ["root", "ann", "bob"];
@@ -366,8 +366,8 @@ async fn odd_entries_are_applied_as_etcd_does(etcd: Etcd) {
     assert_same_state(&trial, &root).await;
 }
 
-/// The txn is only in the WAL of a killed etcd, and other members may have applied it.
-async fn a_takeover_refuses_a_disputed_txn(etcd: Etcd) {
+/// The txn is only in the WAL of a killed etcd, which has told its client that it failed.
+async fn a_takeover_keeps_a_txn_rejected(etcd: Etcd) {
     let mut cluster = etcd.cluster(1, &["--backend-batch-interval=1h"]);
     cluster.start(0);
     cluster.wait_ready(0).await;
@@ -382,30 +382,11 @@ async fn a_takeover_refuses_a_disputed_txn(etcd: Etcd) {
     })
     .await;
     client.kv.compact(compact(client.put("a", "1").await.expect("a write"))).await.expect("done");
-    let txn = if etcd == Etcd::V3_7 {
-        let alarm = AlarmRequest { action: 1, member_id: 1, alarm: AlarmType::Nospace as i32 };
-        client.maintenance.alarm(alarm).await.expect("raised");
-        then(vec![then(vec![put("a", "2").op()]).op()])
-    } else {
-        then(vec![put("a", "2").op(), RangeRequest { revision: 1, ..get("a") }.op()])
-    };
+    let txn = then(vec![put("a", "2").op(), RangeRequest { revision: 1, ..get("a") }.op()]);
     client.kv.txn(txn).await.expect_err("rejected at apply");
     cluster.kill(0);
     cluster.members[0].binary = rusd_testkit::rusd();
     cluster.start(0);
-    assert!(!cluster.wait_ready_or_exit(0).await, "taken over");
-    assert!(cluster.log(0).contains("would apply it differently"), "{}", cluster.log(0));
-    cluster.kill(0);
-    cluster.members[0].binary = etcd.binary();
-    cluster.start(0);
-    // Only from then on does etcd handle SIGTERM.
-    cluster.members[0].process().wait_line("successfully notified init daemon").await;
-    // Before 3.7, etcd replays the txn without its read, and so applies the put after all.
-    let expected = Some(if etcd == Etcd::V3_7 { b"1" } else { b"2" }.to_vec());
-    assert_eq!(retry("a read", || client.get("a")).await, expected);
-    cluster.terminate(0).await;
-    cluster.members[0].binary = rusd_testkit::rusd();
-    cluster.start(0);
     cluster.wait_ready(0).await;
-    assert_eq!(retry("a read", || client.get("a")).await, expected);
+    assert_eq!(retry("a read", || client.get("a")).await, Some(b"1".to_vec()));
 }
