@@ -72,18 +72,23 @@ async fn a_member_that_missed_the_leader_of_rusd_follows(etcd: Etcd) {
         cluster.members[member].process = Some(process);
     }
     cluster.wait_all().await;
-    let joined = grow(&mut cluster, 1, &QUICK, &[0, 1, 2]).await;
-    put(&cluster, joined, "late").await;
+    let mut all = vec![0, 1, 2];
+    // The cluster keeps its version while a member is down, and no rusd can join one of 3.5.
+    if etcd != Etcd::V3_5 {
+        let joined = grow(&mut cluster, 1, &QUICK, &all).await;
+        all.insert(1, joined);
+    }
+    put(&cluster, all[1], "late").await;
     expect(&ctl(&cluster, &[1], &["user", "add", "root:secret"]), 0, "created");
     expect(&ctl(&cluster, &[1], &["auth", "enable"]), 0, "Enabled");
     let login = AuthenticateRequest { name: "root".into(), password: "secret".into() };
     let login = client(&cluster, 1).auth.authenticate(login).await.expect("a token");
-    for member in [0, joined, 1, 2] {
+    for member in all.iter().copied() {
         cluster.kill(member);
         switch(&mut cluster, member, etcd);
     }
     wait_all_while_writing(&cluster, 1).await;
-    for member in 0..4 {
+    for member in 0..all.len() {
         // Only this response makes a client log in again. A timeout would not.
         let mut read = tonic::Request::new(RangeRequest { key: "k".into(), ..Default::default() });
         read.metadata_mut().insert("token", login.get_ref().token.parse().expect("ASCII"));
@@ -91,7 +96,7 @@ async fn a_member_that_missed_the_leader_of_rusd_follows(etcd: Etcd) {
         assert_eq!(refusal.code(), tonic::Code::Unauthenticated);
     }
     expect(&ctl(&cluster, &[1], &["--user=root:secret", "auth", "disable"]), 0, "Disabled");
-    assert_value(&cluster, &[0, 1, 2, joined], "late").await;
+    assert_value(&cluster, &all, "late").await;
 }
 
 async fn votes_cast_as_rusd_are_kept(etcd: Etcd) {
