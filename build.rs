@@ -1,15 +1,10 @@
-//! Generates the client API (etcd's services and rusd's extensions) from `proto/`. The protobuf
-//! compiler is written in Rust, so `protoc` is not needed. Cargo runs this script in `crates/api`.
+//! Tells `rusd --version` the target and the optimization level, which only a build script learns.
+//! The code for `proto/` is checked in, so that a vendored copy of each crate builds by itself.
 
-use std::error::Error;
-use std::path::{Path, PathBuf};
-
-fn main() -> Result<(), Box<dyn Error>> {
-    // Without these lines Cargo reruns this script after any change in the repository.
-    println!("cargo::rerun-if-changed=../../proto/etcd");
-    for file in rusd_proto::client_api::EXTENSIONS {
-        println!("cargo::rerun-if-changed=../../proto/{file}");
-    }
-    let out_dir = PathBuf::from(std::env::var_os("OUT_DIR").ok_or("OUT_DIR is not set")?);
-    rusd_proto::client_api::generate(&out_dir, Path::new("../../proto"))
+fn main() -> Result<(), std::env::VarError> {
+    // Without this line Cargo reruns the script after any change in the repository.
+    println!("cargo::rerun-if-changed=build.rs");
+    let speed = if std::env::var("OPT_LEVEL")? == "0" { "unoptimized" } else { "optimized" };
+    println!("cargo::rustc-env=RUSD_BUILD={}, {speed}", std::env::var("TARGET")?);
+    Ok(())
 }

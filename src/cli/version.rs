@@ -25,10 +25,11 @@ pub fn text() -> String {
     let commit = Commit::current();
     format!(
         "etcd Version: {ETCD_VERSION}\nGit SHA: {}\nGo Version: none (rusd is written in Rust)\n\
-         Go OS/Arch: {}/{arch}\nrusd Version: {}\nCommit Date: {}\n",
+         Go OS/Arch: {}/{arch}\nrusd Version: {}\nCommit Date: {}\nBuild: {}\n",
         commit.short(),
         std::env::consts::OS,
         env!("CARGO_PKG_VERSION"),
         commit.dated(),
+        env!("RUSD_BUILD"),
     )
 }

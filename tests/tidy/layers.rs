@@ -217,7 +217,19 @@ fn the_top_level_layout_is_complete() {
         required.into_iter().filter(|name| !root().join(name).exists()).collect::<Vec<_>>(),
         [""; 0]
     );
-    assert!(!root().join("crates/api/src/generated").exists(), "build.rs generates the client API");
     // Otherwise Cargo reruns it, and rebuilds the server, after every change in the repository.
     assert!(read("build.rs").contains("cargo::rerun-if-changed="));
+}
+
+/// `cargo vendor` copies each crate's own folder, and features apply to the whole program.
+#[test]
+fn the_library_is_a_harmless_dependency() {
+    let crates = std::fs::read_dir(root().join("crates")).expect("it lists").flatten();
+    for manifest in crates.map(|entry| entry.path().join("Cargo.toml")) {
+        let text = std::fs::read_to_string(&manifest).expect("it reads");
+        assert!(!text.contains("\nbuild = ") && !text.contains("max_level"), "{manifest:?}");
+    }
+    for line in read("Cargo.toml").lines().filter(|line| line.contains("max_level")) {
+        assert!(line.starts_with("cli = "), "{line}");
+    }
 }

@@ -312,7 +312,7 @@ fn version_and_help_are_printed() {
     let sandbox = Sandbox::new();
     let ended = sandbox.run(&rusd_testkit::rusd(), &row(&["--version"], 0, ""));
     let lines: Vec<&str> = ended.stdout.lines().collect();
-    assert_eq!((ended.code, lines[0], lines.len()), (Some(0), "etcd Version: 3.7.4", 6));
+    assert_eq!((ended.code, lines[0], lines.len()), (Some(0), "etcd Version: 3.7.4", 7));
     let starts = [
         "etcd Version: ",
         "Git SHA: ",
@@ -320,6 +320,7 @@ fn version_and_help_are_printed() {
         "Go OS/Arch: linux/",
         "rusd Version: ",
         "Commit Date: ",
+        "Build: ",
     ];
     for (line, start) in lines.iter().zip(starts) {
         assert!(line.starts_with(start), "{line}");
