@@ -4,9 +4,9 @@
 //! A [`Cluster`] runs several on free ports, for tests.
 //!
 //! ```no_run
-//! # async fn example() -> Result<(), rusd::Error> {
+//! # async fn example() -> Result<(), Box<dyn std::error::Error>> {
 //! let member = rusd::Member::builder("data").start().await?;
-//! println!("serving at {}", member.client_url());
+//! member.client().await?.put("greeting", "hello").await?;
 //! member.shutdown().await?; // Its threads, ports and locks are free.
 //! # Ok(()) }
 //! ```
@@ -33,7 +33,7 @@ pub mod proxy;
 
 mod member;
 
-pub use member::{Cluster, ClusterBuilder, Error, ErrorKind, Member, MemberBuilder};
+pub use member::{Client, Cluster, ClusterBuilder, Error, ErrorKind, Member, MemberBuilder};
 #[doc(inline)]
 pub use rusd_api as pb;
 

@@ -8,6 +8,8 @@ use crate::{Cluster, ErrorKind};
 use clap::{Arg, ArgMatches, Command, value_parser};
 use std::path::PathBuf;
 use std::process::ExitCode;
+use tokio::signal::unix::{SignalKind, signal};
+use tokio_util::sync::CancellationToken;
 
 /// More than any real cluster has. Each member has its own threads and files.
 const MAX_MEMBERS: i64 = 9;
@@ -120,6 +122,7 @@ fn start(matches: &ArgMatches) -> Result<(), DevError> {
         tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build();
     runtime.map_err(DevError::Runtime)?.block_on(async {
         let stop = boot::stop_signal()?;
+        stop_at_hangup(stop.clone())?;
         let Some(started) = stop.run_until_cancelled(builder.start()).await else { return Ok(()) };
         let mut cluster = started?;
         print(&escape_lines(&summary(&cluster, &flags, data_dir.is_some())));
@@ -127,6 +130,15 @@ fn start(matches: &ArgMatches) -> Result<(), DevError> {
         let closed = cluster.shutdown().await;
         Ok(failure.map_or(closed, Err)?)
     })
+}
+
+/// A closed terminal must not leave the temporary data behind. `nohup` keeps its effect.
+fn stop_at_hangup(stop: CancellationToken) -> Result<(), BootError> {
+    if !rusd_sys::ignores_hangup() {
+        let mut hangup = signal(SignalKind::hangup()).map_err(BootError::Signals)?;
+        tokio::spawn(async move { hangup.recv().await.map(|()| stop.cancel()) });
+    }
+    Ok(())
 }
 
 /// Validates the flags after `--`, and returns those that each member gets.

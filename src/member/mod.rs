@@ -1,12 +1,14 @@
 //! The library's API: a member as a value.
 
 mod builder;
+mod client;
 mod cluster;
 mod error;
 mod settings;
 mod supervisor;
 
 pub use builder::MemberBuilder;
+pub use client::Client;
 pub use cluster::{Cluster, ClusterBuilder};
 pub use error::{Error, ErrorKind};
 use std::fmt;
@@ -28,6 +30,19 @@ impl Member {
     /// Configures a member that keeps its data in `data_dir`, which is created if necessary.
     pub fn builder(data_dir: impl Into<PathBuf>) -> MemberBuilder {
         MemberBuilder::new(data_dir.into())
+    }
+
+    /// Connects to [`client_url`](Self::client_url). This needs a Tokio runtime. With TLS it
+    /// presents the member's `client-cert-file`, or else its `cert-file`.
+    ///
+    /// # Errors
+    /// The member has failed, or does not accept that certificate from a client.
+    pub async fn client(&self) -> Result<Client, Error> {
+        tokio::select! {
+            biased;
+            error = self.failed() => Err(error),
+            client = Client::connect(&self.ready.config, self.client_url()) => client,
+        }
     }
 
     /// The first of [`client_urls`](Self::client_urls), such as `http://127.0.0.1:41873`.

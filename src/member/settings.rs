@@ -9,7 +9,9 @@ use std::path::PathBuf;
 use std::time::Duration;
 use url::Url;
 
-const FREE_PORT_URL: &str = "http://127.0.0.1:0";
+/// Flags that ask for TLS towards clients or, after `peer-`, towards members.
+const TLS_FLAGS: [&str; 5] =
+    ["cert-file", "key-file", "trusted-ca-file", "client-cert-auth", "auto-tls"];
 /// Until it executes its program, a child process keeps the ports of a stopped member open.
 const BIND_TIMEOUT: Duration = Duration::from_millis(500);
 /// Flags that configure the process, or replace all other settings.
@@ -51,6 +53,24 @@ impl Settings {
         self.flags.iter().rfind(|(given, _)| given == name).map(|(_, value)| value.as_str())
     }
 
+    /// The default client URL with this port.
+    pub fn client_url(&self, port: u16) -> String {
+        self.url("", port)
+    }
+
+    /// The default peer URL with this port.
+    pub fn peer_url(&self, port: u16) -> String {
+        self.url("peer-", port)
+    }
+
+    fn url(&self, side: &str, port: u16) -> String {
+        let is_on =
+            |value: &str| !value.is_empty() && rusd_gocompat::parse_bool(value).unwrap_or(true);
+        let has_tls =
+            TLS_FLAGS.iter().any(|name| self.get(&format!("{side}{name}")).is_some_and(is_on));
+        format!("{}://127.0.0.1:{port}", if has_tls { "https" } else { "http" })
+    }
+
     /// Checks the settings. URLs may still have port 0.
     pub fn config(&self) -> Result<Config, Error> {
         let invalid = |message: String| Error::new(ErrorKind::Config, message);
@@ -70,12 +90,14 @@ impl Settings {
         let data_dir = data_dir
             .to_str()
             .ok_or_else(|| invalid(format!("the data directory {data_dir:?} is not UTF-8")))?;
+        let client_url = self.client_url(0);
+        let peer_url = self.peer_url(0);
         let defaults = [
             ("data-dir", data_dir),
-            ("listen-client-urls", FREE_PORT_URL),
-            ("listen-peer-urls", FREE_PORT_URL),
-            (ADVERTISE_CLIENT, FREE_PORT_URL),
-            (ADVERTISE_PEER, FREE_PORT_URL),
+            ("listen-client-urls", client_url.as_str()),
+            ("listen-peer-urls", peer_url.as_str()),
+            (ADVERTISE_CLIENT, client_url.as_str()),
+            (ADVERTISE_PEER, peer_url.as_str()),
         ];
         let given = self.flags.iter().map(|(name, value)| (name.as_str(), value.as_str()));
         let arguments: Vec<String> = defaults

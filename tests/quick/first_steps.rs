@@ -161,6 +161,17 @@ async fn dev_runs_a_cluster_until_ctrl_c_and_deletes_its_data() {
 }
 
 #[tokio::test]
+async fn dev_deletes_its_data_when_its_terminal_closes() {
+    let dir = tempfile::tempdir().expect("a directory");
+    // A handler here gives the child the default action, also if the tests run under `nohup`.
+    let _handler = tokio::signal::unix::signal(tokio::signal::unix::SignalKind::hangup());
+    let (mut process, summary) = dev(&dir, "--members=1").await;
+    process.signal(libc::SIGHUP);
+    assert_eq!(process.wait().await.code(), Some(0));
+    assert!(!Path::new(field(&summary, "Data").trim_end_matches(" (deleted at exit)")).exists());
+}
+
+#[tokio::test]
 async fn dev_keeps_a_data_directory_that_is_given() {
     let dir = tempfile::tempdir().expect("a directory");
     let (process, summary) = dev(&dir, "--data-dir=kept").await;

@@ -161,8 +161,23 @@ impl Cluster {
     }
 
     /// Starts all stopped members together. If one fails, those that do not serve yet stop again.
+    ///
+    /// # Errors
+    /// One fails, or not all serve within a minute.
     pub async fn start_all(&mut self) -> Result<(), Error> {
-        try_join_all(self.slots.iter_mut().map(Slot::start)).await.map(drop)
+        let all = try_join_all(self.slots.iter_mut().map(Slot::start));
+        let started = tokio::time::timeout(QUORUM_TIMEOUT, all).await;
+        let timed_out = |_| {
+            let message = format!(
+                "only {} of {} members serve after a minute. Check the log, and the limit of {} \
+                 open files (ulimit -n)",
+                self.members().count(),
+                self.size(),
+                rusd_sys::open_file_limit()
+            );
+            Error::new(ErrorKind::Timeout, message)
+        };
+        started.map_err(timed_out)?.map(drop)
     }
 
     /// Waits until a member has [`failed`](Member::failed), and returns its index too.
@@ -222,7 +237,7 @@ impl ClusterBuilder {
     /// Starts the cluster, and returns when all members serve.
     ///
     /// # Errors
-    /// A member fails to start. The others are stopped.
+    /// A member fails to start, or not all serve within a minute. The others are stopped.
     pub async fn start(self) -> Result<Cluster, Error> {
         let mut cluster = self.build()?;
         cluster.start_all().await?;
@@ -243,16 +258,17 @@ impl ClusterBuilder {
         let dir = dir.map_err(|error| Error::new(ErrorKind::Storage, error))?;
         let (ports, reserved) = ports::reserve(&dir, self.members.len(), &self.client_ports)?;
         let name = |index: usize| format!("m{}", index + 1);
-        let url = |port: u16| format!("http://127.0.0.1:{port}");
-        let peers = ports.iter().enumerate().map(|(index, ports)| (name(index), url(ports.peer)));
+        let peers: Vec<(String, String)> = (0..ports.len())
+            .map(|index| (name(index), self.members[index].0.peer_url(ports[index].peer)))
+            .collect();
         let mut slots = Vec::new();
         for (index, mut builder) in self.members.into_iter().enumerate() {
-            let client_url = url(ports[index].client);
+            let client_url = builder.0.client_url(ports[index].client);
             let given = std::mem::take(&mut builder.0.flags);
             builder = builder
                 .name(name(index))
                 .listen_client_url(&client_url)
-                .listen_peer_url(url(ports[index].peer))
+                .listen_peer_url(&peers[index].1)
                 .initial_cluster(peers.clone());
             builder.0.flags.extend(given);
             builder.0.data_dir = dir.join(name(index));

@@ -102,3 +102,44 @@ fn a_member_needs_no_tokio_runtime_and_fills_in_an_advertised_port() {
     assert!(http_get(&format!("http://127.0.0.1:{port}"), "/version").contains("etcdserver"));
     futures::executor::block_on(member.shutdown()).expect("it stops");
 }
+
+#[tokio::test]
+async fn the_client_reads_and_writes_and_tls_settings_give_no_plain_port() {
+    let dir = directory();
+    let mut certs = std::process::Command::new(rusd_testkit::rusd());
+    certs.args(["certs", "pki", "--member", "a=127.0.0.1"]).current_dir(&dir);
+    assert!(certs.output().expect("it runs").status.success());
+    let file = |name: &str| dir.path().join("pki").join(name).display().to_string();
+    let mutual = vec![
+        ("cert-file", file("member-a.crt")),
+        ("key-file", file("member-a.key")),
+        ("trusted-ca-file", file("ca.crt")),
+    ];
+    let auto = |is_on: bool| vec![("auto-tls", is_on.to_string())];
+    for (flags, scheme) in [(auto(false), "http:"), (auto(true), "https:"), (mutual, "https:")] {
+        let configure = |member: rusd::MemberBuilder| {
+            flags.iter().fold(member, |member, (name, value)| {
+                member.flag(name, value).flag(&format!("peer-{name}"), value)
+            })
+        };
+        let data = directory();
+        let lone = configure(Member::builder(data.path())).start().await.expect("it starts");
+        let cluster = rusd::Cluster::builder(2).configure(|_, member| configure(member));
+        let cluster = cluster.start().await.expect("it starts");
+        for member in cluster.members().chain([&lone]) {
+            assert!(
+                member.client_url().starts_with(scheme) && member.peer_url().starts_with(scheme)
+            );
+        }
+        let client = lone.client().await.expect("it connects");
+        assert_eq!(client.put("k", "v").await.expect("a put"), 2);
+        assert_eq!(client.get("k").await.expect("a read"), Some(b"v".to_vec()));
+        assert!(client.delete("k").await.expect("a delete"));
+        assert_eq!(client.get("k").await.expect("a read"), None);
+    }
+    let incomplete = Member::builder(dir.path().join("data")).flag("client-cert-auth", true);
+    assert_eq!(
+        incomplete.start().await.expect_err("no certificate").kind(),
+        rusd::ErrorKind::Config
+    );
+}
