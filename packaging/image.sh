@@ -14,6 +14,8 @@ cd "$(dirname "${BASH_SOURCE[0]}")/.."
 out=$(realpath -m "$1"); shift
 version=$(scripts/package-version.sh) time=$(date -u -d "@$SOURCE_DATE_EPOCH" +%FT%TZ)
 name=${IMAGE:-$(sed -n 's/^ *repository: //p' packaging/chart/values.yaml)}
+# kubeadm compares the tag with the version of the running etcd.
+kubeadm=${name,,}:$(scripts/package-version.sh etcd)-$version
 name=${name,,}:$version
 work=$(mktemp -d)
 trap 'rm -rf "$work"' EXIT
@@ -74,9 +76,9 @@ for each in "$@"; do
         { Config: ($config | path), RepoTags: [$tag], Layers: [$layer | path] }')")
 done
 # Docker's classic store reads only this file. It has one architecture per tag, and the first gets the plain one.
-printf '%s\n' "${legacy[@]}" | jq -s --arg name "$name" '.[0].RepoTags += [$name]' >"$out/manifest.json"
+printf '%s\n' "${legacy[@]}" | jq -s --arg name "$name" --arg kubeadm "$kubeadm" '.[0].RepoTags += [$name, $kubeadm]' >"$out/manifest.json"
 printf '%s\n' "${manifests[@]}" | jq -s '{ schemaVersion: 2, mediaType: "application/vnd.oci.image.index.v1+json", manifests: . }' >"$work/index"
 index=$(keep "$work/index" application/vnd.oci.image.index.v1+json)
-jq --arg name "$name" '{ schemaVersion: 2, mediaType: "application/vnd.oci.image.index.v1+json",
-    manifests: [. + { annotations: { "org.opencontainers.image.ref.name": $name, "io.containerd.image.name": $name } }] }' <<<"$index" >"$out/index.json"
+jq --arg name "$name" --arg kubeadm "$kubeadm" '{ schemaVersion: 2, mediaType: "application/vnd.oci.image.index.v1+json",
+    manifests: [. + (($name, $kubeadm) | { annotations: { "org.opencontainers.image.ref.name": ., "io.containerd.image.name": . } })] }' <<<"$index" >"$out/index.json"
 echo '{"imageLayoutVersion":"1.0.0"}' >"$out/oci-layout"

@@ -267,11 +267,13 @@ test_image() {
     unpack_image "$bundle"
     name=$(tar -xOf "dist/rusd-chart-$version.tgz" rusd/values.yaml | sed -n 's/^ *repository: //p'):$version
     has "it has the name that the chart uses" "^$name\$" "$(jq -r '.manifests[0].annotations["org.opencontainers.image.ref.name"]' "$WORK/layout/index.json")"
+    has "and the tag that kubeadm asks for" ":$(sed -n 's/^ *imageTag: //p' dist/kubeadm.yaml)\$" \
+        "$(jq -r '.manifests[1].annotations["io.containerd.image.name"]' "$WORK/layout/index.json")"
     has "its ports, directory and command are those of etcd's image" \
         '^2379/tcp 2380/tcp /var/lib/etcd/ /usr/local/bin/etcd null$' \
         "$(jq -r '[(.config.ExposedPorts | keys[]), .config.WorkingDir, .config.Cmd[], (.config.User | tostring)] | join(" ")' "$config")"
     if command -v skopeo >/dev/null; then
-        has "other tools read it" '"Architecture": "'"$machine"'"' "$(skopeo inspect "oci-archive:dist/rusd-$version-image.tar" 2>&1)"
+        has "other tools read it" '"Architecture": "'"$machine"'"' "$(skopeo inspect "oci-archive:dist/rusd-$version-image.tar:$name" 2>&1)"
         has "also in Docker's classic format" '"Architecture": "'"$machine"'"' \
             "$(skopeo inspect "docker-archive:dist/rusd-$version-image.tar:$name-$machine" 2>&1)"
     fi
