@@ -49,7 +49,7 @@ unit: ## the unit tests of test-all that need no tools; ONLY=lease selects by na
 	$(cargo_test) --lib --bins -- --skip against_go $(ONLY)
 
 .PHONY: release-check
-release-check: ## tier 3: every long suite in turn, with one table of results; takes hours and needs root; ONLY=k8s,upgrade selects
+release-check: ## tier 3: every long suite in turn, with one table of results; resumes, and needs root; BUDGET=120 minutes, ONLY=k8s,upgrade selects
 	scripts/release-check.sh $(subst $(comma), ,$(ONLY))
 
 fault-stories: ## one scenario for each kind of fault on real processes: about three minutes
@@ -220,6 +220,7 @@ ARCH ?= amd64 arm64
 package: ## dist/: archives, Debian packages, an image and a chart for ARCH="amd64 arm64"; builds static binaries, which takes twenty minutes for each
 	scripts/package-build.sh $(ARCH)
 	scripts/package.sh $(ARCH)
+	$(if $(filter amd64,$(ARCH)),scripts/package-build.sh --check-size)
 
 package-test: ## install and smoke-test the packages in dist/; PART=archive,deb,hosts,image,kubeadm,chart
 	tools/build.sh etcd grpcurl $(if $(filter chart,$(subst $(comma), ,$(or $(PART),chart))),kube-apiserver kube-controller-manager kubectl)

@@ -3,6 +3,8 @@
 #
 # fuzz-parsers.sh SECONDS [WORD]     each fuzz test whose name has WORD, for that long
 #
+# With TOTAL_SECONDS, the tests share that time instead.
+#
 # target/fuzz/TEST keeps the log, a failing input, and the corpus, from which the next run continues.
 # `cargo fuzz` would need the private parsers exported, and a second build of all dependencies.
 set -euo pipefail
@@ -45,4 +47,8 @@ while read -r program; do
     done < <("$program" --list)
 done <<<"$programs"
 [ ${#tests[@]} -gt 0 ] || { echo "$0: no fuzz test has '$word' in its name" >&2; exit 2; }
+if [ -n "${TOTAL_SECONDS:-}" ]; then
+    rounds=$(((${#tests[@]} / 2 + $(nproc) - 1) / $(nproc)))
+    FUZZ_SECONDS=$(((TOTAL_SECONDS + rounds - 1) / rounds))
+fi
 printf '%s\0' "${tests[@]}" | xargs -0 -n 2 -P "$(nproc)" bash -c 'fuzz "$@"' fuzz
