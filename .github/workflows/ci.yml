@@ -14,9 +14,24 @@ concurrency:
 
 env:
   CARGO_TERM_COLOR: always
+  CACHED: |
+    ~/.cargo/registry/index
+    ~/.cargo/registry/cache
+    ~/.cache/rusd-build
+    ~/.cache/rusd-releases/*/rusd
 
 jobs:
   run:
+    name: ${{ matrix.name }}
+    strategy:
+      fail-fast: false
+      matrix:
+        include:
+          - {name: lint, stages: verify}
+          - {name: quick, stages: test bench-smoke single-node multi-node envelope-corners}
+          - {name: full, stages: test-rest}
+          - {name: operator, stages: upgrade operations ui}
+          - {name: release, stages: build}
     runs-on: ubuntu-24.04
     timeout-minutes: 90
     steps:
@@ -32,30 +47,28 @@ jobs:
 
       - uses: actions/setup-go@v5
         with:
-          go-version-file: tools/go.mod
+          # The newest patch release, because Go is the reference for X.509.
+          go-version: "1.26"
+          check-latest: true
           # Keeps Go's module and build caches.
           cache-dependency-path: |
             tools/go.sum
             tools/benchmark/go.sum
             tools/bench/go.sum
 
-      - name: Cargo cache
-        uses: actions/cache@v4
+      - name: Restore the Cargo cache
+        id: cargo
+        uses: actions/cache/restore@v4
         with:
-          path: |
-            ~/.cargo/registry/index
-            ~/.cargo/registry/cache
-            ~/.cargo/git/db
-            ~/.cache/rusd-build
-            ~/.cache/rusd-releases
-          key: cargo-${{ runner.os }}-1.95-${{ hashFiles('Cargo.lock') }}
-          restore-keys: cargo-${{ runner.os }}-1.95-
+          path: ${{ env.CACHED }}
+          key: cargo-${{ matrix.name }}-1.95-${{ hashFiles('Cargo.lock', 'scripts/last-release.sh') }}
+          restore-keys: cargo-${{ matrix.name }}-1.95-
 
       - name: Tools cache
         uses: actions/cache@v4
         with:
           path: tools/bin
-          key: tools-${{ runner.os }}-${{ hashFiles('tools/build.sh', 'tools/minio.sh', 'tools/**/go.mod', 'tools/**/go.sum') }}
+          key: tools-${{ matrix.name }}-${{ hashFiles('tools/build.sh', 'tools/minio.sh', 'tools/**/go.mod', 'tools/**/go.sum') }}
 
       - uses: mamba-org/setup-micromamba@v2
         with:
@@ -72,21 +85,24 @@ jobs:
       - name: Lint, build and test
         run: |
           set -o pipefail
-          mkdir -p logs
+          mkdir -p logs ~/go
           trap 'sudo chown -R "$USER" . ~/.cargo ~/.cache ~/go' EXIT
           as_root() { sudo env PATH="$PATH" HOME="$HOME" CARGO_TERM_COLOR=always "$@"; }
           git config --global --add safe.directory '*'
-          as_root bash .ci/run 2>&1 | tee logs/ci.log
+          as_root bash .ci/run ${{ matrix.stages }} 2>&1 | tee logs/ci.log
 
-      - name: Release build
-        run: CARGO_BUILD_BUILD_DIR=~/.cache/rusd-build make build
-        if: success() || failure()
+      - name: Save the Cargo cache, also after a failure
+        if: ${{ !cancelled() && steps.cargo.outputs.cache-hit != 'true' }}
+        uses: actions/cache/save@v4
+        with:
+          path: ${{ env.CACHED }}
+          key: ${{ steps.cargo.outputs.cache-primary-key }}
 
       - name: Logs
         if: always()
         uses: actions/upload-artifact@v4
         with:
-          name: logs
+          name: logs-${{ matrix.name }}
           path: logs
           if-no-files-found: ignore
           retention-days: 14

@@ -22,10 +22,6 @@ jobs:
             runner: ubuntu-24.04
           - arch: arm64
             runner: ubuntu-24.04-arm
-          - arch: macos-amd64
-            runner: macos-15-intel
-          - arch: macos-arm64
-            runner: macos-15
     runs-on: ${{ matrix.runner }}
     timeout-minutes: 90
     steps:
@@ -41,7 +37,6 @@ jobs:
           rustup default 1.95
 
       - name: Install musl
-        if: runner.os == 'Linux'
         run: |
           rustup target add "$(uname -m)-unknown-linux-musl"
           sudo apt-get update
@@ -49,15 +44,6 @@ jobs:
 
       - name: Build
         run: scripts/package-build.sh ${{ matrix.arch }}
-
-      # The Linux binaries are tested in their packages.
-      - name: Test
-        if: runner.os == 'macOS'
-        env:
-          RUSD_BIN: target/package/${{ matrix.arch }}/rusd
-        run: |
-          brew install bash coreutils
-          PATH="$(brew --prefix)/bin:$(brew --prefix coreutils)/libexec/gnubin:$PATH" scripts/single-node-test.sh
 
       - uses: actions/upload-artifact@v4
         with:
@@ -92,7 +78,7 @@ jobs:
           rustup default 1.95
           # Artifacts lose the executable bit.
           chmod +x target/package/*/rusd
-          scripts/package.sh amd64 arm64 macos-amd64 macos-arm64
+          scripts/package.sh amd64 arm64
 
       - uses: mamba-org/setup-micromamba@v2
         with:
@@ -116,6 +102,9 @@ jobs:
           name: dist
           path: dist
           if-no-files-found: error
+
+      - name: Check the size
+        run: scripts/package-build.sh --check-size
 
   # Tests the arm64 packages on native hardware.
   arm64:
@@ -163,10 +152,70 @@ jobs:
           version=$(scripts/package-version.sh)
           skopeo login ghcr.io --username "$GITHUB_ACTOR" --password-stdin <<<"$TOKEN"
           for tag in "$version" "$(scripts/package-version.sh etcd)-$version"; do
-              skopeo copy --all "oci-archive:dist/rusd-$version-image.tar" "docker://${IMAGE,,}:$tag"
+              skopeo copy --all "oci-archive:dist/rusd-$version-image.tar:${IMAGE,,}:$tag" "docker://${IMAGE,,}:$tag"
           done
 
       - name: Release
         env:
           GH_TOKEN: ${{ github.token }}
         run: gh release create "$GITHUB_REF_NAME" --verify-tag --title "rusd ${GITHUB_REF_NAME#v}" --notes-file CHANGELOG.md dist/*
+
+  macos:
+    strategy:
+      matrix:
+        include:
+          - arch: macos-amd64
+            runner: macos-15-intel
+          - arch: macos-arm64
+            runner: macos-15
+    runs-on: ${{ matrix.runner }}
+    timeout-minutes: 90
+    steps:
+      - uses: actions/checkout@v4
+
+      - name: Build
+        run: |
+          rustup toolchain install 1.95 --profile minimal
+          rustup default 1.95
+          scripts/package-build.sh ${{ matrix.arch }}
+
+      - name: Test
+        env:
+          RUSD_BIN: target/package/${{ matrix.arch }}/rusd
+        run: |
+          brew install bash coreutils
+          PATH="$(brew --prefix)/bin:$(brew --prefix coreutils)/libexec/gnubin:$PATH" scripts/single-node-test.sh
+
+      - uses: actions/upload-artifact@v4
+        with:
+          name: ${{ matrix.arch }}
+          path: target/package
+          if-no-files-found: error
+          retention-days: 3
+
+  # Adds the archives to the release, which does not wait for them.
+  publish-macos:
+    needs: [macos, publish]
+    runs-on: ubuntu-24.04
+    timeout-minutes: 20
+    permissions:
+      contents: write
+    steps:
+      - uses: actions/checkout@v4
+
+      - uses: actions/download-artifact@v4
+        with:
+          pattern: macos-*
+          path: target/package
+          merge-multiple: true
+
+      - name: Package and upload
+        env:
+          GH_TOKEN: ${{ github.token }}
+        run: |
+          rustup toolchain install 1.95 --profile minimal
+          rustup default 1.95
+          scripts/package.sh macos-amd64 macos-arm64
+          gh release download "$GITHUB_REF_NAME" --pattern SHA256SUMS
+          grep -E 'darwin|macos' dist/SHA256SUMS >>SHA256SUMS
+          gh release upload "$GITHUB_REF_NAME" --clobber SHA256SUMS dist/*darwin* dist/*macos*

@@ -1,6 +1,6 @@
-name: mixed
+name: nightly
 
-# The canary and `rusd to-etcd` against etcd 3.5, 3.6 and 3.7: see docs/testing.md.
+# Long suites, each in a job of its own: see docs/testing.md.
 on:
   schedule:
     - cron: "47 3 * * *"
@@ -11,10 +11,17 @@ permissions:
 
 jobs:
   run:
+    strategy:
+      fail-fast: false
+      matrix:
+        suite: [k8s, etcd-tests, outside-crate, mixed, upgrade, model]
     runs-on: ubuntu-24.04
-    timeout-minutes: 60
+    timeout-minutes: 120
     steps:
       - uses: actions/checkout@v4
+        with:
+          # `make upgrade` builds earlier releases from the history.
+          fetch-depth: 0
 
       - name: Rust
         run: |
@@ -26,8 +33,8 @@ jobs:
           go-version-file: tools/go.mod
           cache: false
 
-      # The full disk is a loop device, which needs root.
+      # Loop devices and network namespaces need root.
       - name: Test
         run: |
           git config --global --add safe.directory '*'
-          sudo env PATH="$PATH" HOME="$HOME" make mixed
+          sudo env PATH="$PATH" HOME="$HOME" make ${{ matrix.suite }}
