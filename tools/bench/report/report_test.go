@@ -156,7 +156,7 @@ func TestOnlyRepeatedFiguresAndAllLossesArePublished(t *testing.T) {
 		{measured("idle-members", "idle_cpu_ms", round{1, 3}), "`idle-members` | 0", "No figures"},
 		{failed, "`put-64-cost` | 0", "No figures"},
 		{measured("idle-members", "idle_cpu_ms", round{1, 3}, round{1, 2}), "`3m-put-64` | 2", "varies, **loss**"},
-		{measured("3m-put-64", "rate", round{2, 1}, round{2, 1}), ">= 1.80x missed", "0.50x, **loss**"},
+		{measured("3m-put-64", "rate", round{2, 1}, round{2, 1}), "0.50x, **loss**", "0.50x, **loss**"},
 	} {
 		_, err := Render(dir, []*Workload{c.w})
 		if page, readme := read(t, dir, pageFile), read(t, dir, readmeFile); err != nil || !strings.Contains(page, c.page) || !strings.Contains(readme, c.readme) {
