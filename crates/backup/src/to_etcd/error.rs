@@ -68,6 +68,9 @@ impl Obstacle {
 #[derive(Debug, thiserror::Error)]
 #[allow(missing_docs)]
 pub enum ToEtcdError {
+    /// Never returned. Released programs may name it.
+    #[error("the takeover is unfinished")]
+    Unfinished,
     #[error("{}", Vec::from_iter(.0.iter().map(Obstacle::to_string)).join("\n"))]
     Refused(Vec<Obstacle>),
     #[error("{} is in use by a running member or another command; stop that first", .0.display())]
