@@ -49,7 +49,8 @@ pub async fn request(
     let response = ask(voter).await;
     links.metrics(voter).outcome(response.is_ok());
     let response = response?;
-    if !response.granted || codec::standing_from(&response).is_none_or(|it| own.counts(it)) {
+    // An older release reports no standing, and is taken for this member's equal.
+    if !response.granted || own.counts(codec::standing_from(&response).unwrap_or(own)) {
         return Ok(response);
     }
     let voters = links.voters.get().map_or_else(Vec::new, |voters| voters());
