@@ -30,7 +30,7 @@ async fn an_etcds_log_alone_is_left_as_it_is() {
     refusal(
         "an etcd's log",
         &ended,
-        &[&log, "belongs to an etcd whose database is missing", "choose another --data-dir"],
+        &[&log, "belongs to an etcd whose database is missing", "nothing was touched"],
     );
     assert_eq!(differences(&before, &tree(&directory)), Vec::<String>::new());
     std::fs::rename(&elsewhere, &database).expect("moved back");
