@@ -30,7 +30,14 @@ async fn an_etcds_log_alone_is_left_as_it_is() {
     refusal(
         "an etcd's log",
         &ended,
-        &[&log, "belongs to an etcd whose database is missing", "nothing was touched"],
+        &[
+            &log,
+            "belongs to an etcd whose database is missing",
+            "nothing was touched",
+            "Check that its disk is mounted",
+            "restore a snapshot to an empty --data-dir",
+            "move this WAL aside for a new member",
+        ],
     );
     assert_eq!(differences(&before, &tree(&directory)), Vec::<String>::new());
     std::fs::rename(&elsewhere, &database).expect("moved back");
