@@ -1,5 +1,5 @@
 //! Deterministic simulation of whole clusters: see docs/testing.md. The members are the real
-//! binary, on the simulated operating system of `sim/`.
+//! binary, on the simulated operating system of `crates/sim/`.
 //!
 //! ```text
 //! runner       outside the simulation: runs seeds, compares replays, counts rare paths

@@ -13,10 +13,10 @@ const ALLOWED: [[&str; 2]; 5] = [
     // openraft's traits make each refer to the other.
     ["storage/src/raft/responder", "storage/src/raft/types"],
     // TLS creates streams, and a stream holds the certificate that TLS verified.
-    ["transport/src/stream", "transport/src/tls"],
+    ["crates/transport/src/stream", "crates/transport/src/tls"],
     // A CA's constraints are part of its certificate, and are checked against other certificates.
-    ["transport/src/tls/x509/certificate", "transport/src/tls/x509/name_constraints"],
-    ["transport/src/tls/x509/certificate", "transport/src/tls/x509/policies"],
+    ["crates/transport/src/tls/x509/certificate", "crates/transport/src/tls/x509/name_constraints"],
+    ["crates/transport/src/tls/x509/certificate", "crates/transport/src/tls/x509/policies"],
 ];
 
 /// A Rust path, split into segments.

@@ -54,7 +54,6 @@ fn documents_name_files_that_exist() {
             let is_path = [
                 "src/",
                 "crates/",
-                "ctl/",
                 "examples/",
                 "storage/",
                 "network/",

@@ -85,7 +85,7 @@ fn storage_knows_neither_clients_nor_peers() {
 #[test]
 fn etcds_files_are_read_without_knowing_who_reads_them() {
     for word in ["rusd_storage", "rusd_network", "rusd_transport", "tokio", "tonic"] {
-        assert_eq!(users(&["etcdfiles/src"], word, &[]), Vec::<String>::new(), "{word}");
+        assert_eq!(users(&["crates/etcdfiles/src"], word, &[]), Vec::<String>::new(), "{word}");
     }
     assert_eq!(
         users(

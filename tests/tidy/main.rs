@@ -32,18 +32,19 @@ const PRODUCT: [&str; 21] = [
     "crates/server/src",
     "crates/sys/src",
     "crates/watch/src",
-    "ctl/src",
+    "crates/ctl/src",
     "storage/src",
     "network/src",
-    "transport/src",
-    "etcdfiles/src",
-    "gocompat/src",
+    "crates/transport/src",
+    "crates/etcdfiles/src",
+    "crates/gocompat/src",
 ];
 
 #[test]
 fn every_crate_is_checked() {
     for entry in std::fs::read_dir(source::root().join("crates")).expect("a directory") {
         let folder = format!("crates/{}/src", entry.expect("an entry").file_name().display());
-        assert!(PRODUCT.contains(&folder.as_str()), "add {folder} to PRODUCT");
+        let is_tool = ["crates/build-info/src", "crates/sim/src"].contains(&folder.as_str());
+        assert!(is_tool || PRODUCT.contains(&folder.as_str()), "add {folder} to PRODUCT");
     }
 }

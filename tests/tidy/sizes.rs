@@ -12,12 +12,12 @@ const COMMENT_COLUMNS_MAX: usize = 100;
 const TESTS: [&str; 8] = [
     "tests",
     "benches",
-    "ctl/tests",
+    "crates/ctl/tests",
     "storage/tests",
     "storage/examples",
-    "transport/tests",
-    "etcdfiles/tests",
-    "sim",
+    "crates/transport/tests",
+    "crates/etcdfiles/tests",
+    "crates/sim",
 ];
 
 #[test]

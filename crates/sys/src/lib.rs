@@ -7,7 +7,7 @@
 //! and sled calls the former. Never call `fsync` directly: there it leaves data in the disk's
 //! cache.
 //!
-//! Every call goes through libc, so that `sim/preload` and the fault tests can replace it. Note
+//! Every call goes through libc, so that `crates/sim/preload` and the fault tests can replace it. Note
 //! that rustix calls the large-file names, such as `fallocate64`.
 
 pub mod heap;

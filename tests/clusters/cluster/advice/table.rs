@@ -184,7 +184,7 @@ const FOLLOWED: &[(&str, &str)] = &[
     ),
     (
         "add its successor to the file",
-        "../transport/tests/handshakes.rs renewed_files_count_from_the_next_connection_on",
+        "../crates/transport/tests/handshakes.rs renewed_files_count_from_the_next_connection_on",
     ),
     ("selects another port", "clusters/cluster/advice/mod.rs a_taken_port_is_replaced"),
     ("` unpacks it", "clusters/cluster/advice/mod.rs a_backup_is_unpacked_or_copied_once_more"),
@@ -292,7 +292,7 @@ const FACTS: &[&str] = &["the others are permanently removed", "was applied here
 /// Only server messages are scanned. CLI commands have their help, and `crates/config/src` suggests
 /// corrections itself.
 const CRATES: [&str; 6] =
-    ["src", "crates", "storage/src", "network/src", "transport/src", "etcdfiles/src"];
+    ["src", "crates", "storage/src", "network/src", "crates/transport/src", "crates/etcdfiles/src"];
 const OTHER_TEXTS: [&str; 6] = [
     "src/cli",
     "crates/client",
@@ -401,7 +401,7 @@ fn no_message_advises_deleting_data() {
             phrases.extend(things.map(|thing| format!("{verb} {owner} {thing}")));
         }
     }
-    let mut found = messages(&[&CRATES[..], &["ctl/src"]].concat(), &[]);
+    let mut found = messages(&[&CRATES[..], &["crates/ctl/src"]].concat(), &[]);
     found.retain(|(_, text)| phrases.iter().any(|phrase| text.to_lowercase().contains(phrase)));
     assert_eq!(found, [], "say to move it aside");
 }

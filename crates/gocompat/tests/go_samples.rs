@@ -15,7 +15,7 @@ fn check_with<E: PartialEq + std::fmt::Debug>(
     comparable: fn(&str) -> E,
     parse: impl Fn(&str) -> Result<Value, E>,
 ) {
-    let path = format!("{}/../tests/rules/{name}.json", env!("CARGO_MANIFEST_DIR"));
+    let path = format!("{}/../../tests/rules/{name}.json", env!("CARGO_MANIFEST_DIR"));
     let samples: Vec<Value> =
         serde_json::from_slice(&std::fs::read(&path).expect(&path)).expect(&path);
     assert!(samples.len() > 10, "{path}");

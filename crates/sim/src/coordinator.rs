@@ -21,7 +21,7 @@ const RUN_TIMEOUT: Nanos = 3600 * SECOND;
 pub struct Setup<'a> {
     /// Decides the scheduling, the network's delays and all randomness of the processes.
     pub seed: u64,
-    /// The library that `sim/preload` builds.
+    /// The library that `crates/sim/preload` builds.
     pub preload: &'a Path,
     /// The program that drives the run, and its arguments. The run ends when it exits.
     pub scenario: (&'a Path, &'a [String]),

@@ -513,7 +513,7 @@ async fn a_clients_certificate_makes_no_member_of_it() {
 #[tokio::test]
 async fn members_with_any_key_type_connect_as_in_go() {
     let read = |path: &str| {
-        std::fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join("..").join(path))
+        std::fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join("../..").join(path))
             .expect("it reads")
     };
     let answers: Vec<serde_json::Value> =

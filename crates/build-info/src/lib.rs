@@ -6,7 +6,7 @@
 //! | source of the commit | available in |
 //! |---|---|
 //! | the variable `RUSD_GIT_SHA` | a packager's build that sets it |
-//! | `build-info/commit.txt` | an archive made by `git archive` or a forge |
+//! | `crates/build-info/commit.txt` | an archive made by `git archive` or a forge |
 //! | `.cargo_vcs_info.json` | a package made by cargo |
 //! | git, or its reflog | a clone |
 //!
@@ -54,7 +54,7 @@ fn find(root: &Path) -> Commit {
         return Commit { sha, ..Commit::default() };
     }
     let read = |name: &str| std::fs::read_to_string(root.join(name)).unwrap_or_default();
-    let recorded = of_archive(&read("build-info/commit.txt"))
+    let recorded = of_archive(&read("crates/build-info/commit.txt"))
         .or_else(|| of_package(&read(".cargo_vcs_info.json")));
     // An unpacked archive may be checked into an unrelated repository, so git comes last.
     recorded.or_else(|| root.join(".git").exists().then(|| of_clone(root))).unwrap_or_default()
@@ -174,10 +174,10 @@ mod tests {
 
     #[test]
     fn a_clone_names_its_last_commit_and_an_archive_its_own() {
-        let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
+        let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..");
         assert!(!find(&root).sha.is_empty() || !root.join(".git").exists());
-        let text =
-            std::fs::read_to_string(root.join("build-info/commit.txt")).expect("it is there");
+        let text = std::fs::read_to_string(root.join("crates/build-info/commit.txt"))
+            .expect("it is there");
         assert!(text.starts_with("$Format:%H %ct$") || of_archive(&text).is_some(), "{text}");
     }
 }

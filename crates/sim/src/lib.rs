@@ -3,7 +3,7 @@
 //! ```text
 //! coordinator (this crate)      simulated time, the network, starting and killing processes
 //!   |- scenario, host 0         clients and checkers; injects faults through `control`
-//!   |- process on host 1        each has `sim/preload` in place of libc's threads, clocks,
+//!   |- process on host 1        each has `crates/sim/preload` in place of libc's threads, clocks,
 //!   `- process on host 2, ...   randomness, sockets and syncs
 //! ```
 //!

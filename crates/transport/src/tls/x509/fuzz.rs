@@ -33,7 +33,7 @@ struct Go(Child, BufReader<ChildStdout>);
 
 impl Go {
     fn start() -> Self {
-        let program = Path::new(env!("CARGO_MANIFEST_DIR")).join("../tools/bin/gorules");
+        let program = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../tools/bin/gorules");
         let mut command = Command::new(program);
         let child = command.arg("-verify").stdin(Stdio::piped()).stdout(Stdio::piped()).spawn();
         let mut child = child.expect("`make tools` has built gorules");

@@ -14,7 +14,7 @@ pub(super) const NOW_SECS: i64 = 1_798_761_600;
 /// Returns the recorded results of a file.
 pub(in crate::tls) fn go_results(format: &str) -> Vec<Value> {
     let path = Path::new(env!("CARGO_MANIFEST_DIR"))
-        .join("../tests/rules")
+        .join("../../tests/rules")
         .join(format)
         .with_extension("json");
     serde_json::from_slice(&std::fs::read(path).expect("it is kept there")).expect("it is JSON")
@@ -33,9 +33,10 @@ pub(super) static KNOWN: LazyLock<HashMap<String, Vec<u8>>> = LazyLock::new(|| {
 /// The certificates that Go accepts and rusd rejects on purpose, from docs/security.md. Each row
 /// quotes a word from the names of its samples.
 fn refused_on_purpose() -> Vec<String> {
-    let text =
-        std::fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/security.md"))
-            .expect("it reads");
+    let text = std::fs::read_to_string(
+        Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/security.md"),
+    )
+    .expect("it reads");
     let (_, table) =
         text.split_once("| etcd accepts, and rusd refuses |").expect("the table is there");
     let rows = table.lines().skip(2).take_while(|line| line.starts_with('|'));
