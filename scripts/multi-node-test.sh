@@ -6,7 +6,7 @@
 # member, T12 a learner, T13 quorum loss, T14 a rolling restart.
 #
 # This is the acceptance test for releases: it drives the release binary as an operator does, with
-# `etcdctl` only. tests/clusters/cluster covers the same ground in more detail: it stops members at chosen
+# `etcdctl` only. tests/clusters covers the same ground in more detail: it stops members at chosen
 # points and inspects their status.
 #
 # multi-node-test.sh [--only T4] [--keep]     RUSD_BIN and ETCDCTL choose the binaries.

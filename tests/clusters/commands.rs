@@ -1,7 +1,7 @@
 //! Commands on single members in unusual states: separate clusters, failing backups, limits in the
 //! way, and names that a shell or a terminal would interpret.
 
-use crate::cluster::undo::{command, delete, put_on};
+use crate::undo::{command, delete, put_on};
 use rusd::pb::etcdserverpb::LeaseGrantRequest;
 use rusd_testkit::client::Client;
 use rusd_testkit::cluster::Cluster;

@@ -1,6 +1,6 @@
 //! Disaster recovery with `rusd restore`: one command on each host restores a lost cluster.
 
-use crate::cluster::histories::{STEADY, disaster, must_have, put, save};
+use crate::histories::{STEADY, disaster, must_have, put, save};
 use rusd::pb::etcdserverpb::{LeaseGrantRequest, ResponseHeader};
 use rusd_testkit::cluster::Cluster;
 use rusd_testkit::operator::{QUICK, grow, id_of, remove_with_retry, retry, wait_equal};

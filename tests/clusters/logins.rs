@@ -1,7 +1,7 @@
 //! Clients with a password in a cluster. etcd's clients log in once, at startup, and give up on
 //! failure, and a watch stream keeps the token with which it was opened.
 
-use crate::cluster::metrics::value;
+use crate::metrics::value;
 use rusd::pb::etcdserverpb::{self as pb, AuthenticateRequest, watch_request::RequestUnion};
 use rusd_testkit::client::Client;
 use rusd_testkit::cluster::Cluster;

@@ -4,9 +4,9 @@
 //! The election timeout is long, so that a busy machine causes no election. The delays are scaled
 //! to match.
 
-use crate::cluster::alerts::faulty;
-use crate::cluster::bridge::{self, Bridge};
-use crate::cluster::metrics::value;
+use crate::alerts::faulty;
+use crate::bridge::{self, Bridge};
+use crate::metrics::value;
 use rusd::pb::etcdserverpb as pb;
 use rusd_testkit::client::Client;
 use rusd_testkit::cluster::Cluster;

@@ -1,9 +1,7 @@
 //! Partial snapshot transfers: what the receiver keeps for resumption, as seen by the sender.
 
-use crate::cluster::metrics::value;
-use crate::cluster::peers::{
-    FALSE_TERM, chunk, crc32c, false_vote, head, image, peer, running, unharmed,
-};
+use crate::metrics::value;
+use crate::peers::{FALSE_TERM, chunk, crc32c, false_vote, head, image, peer, running, unharmed};
 use futures::{StreamExt, stream};
 use rusd_network::pb::snapshot_part::Part;
 use rusd_network::pb::{SnapshotChunk, SnapshotHead, SnapshotPosition, Vote};

@@ -1,8 +1,8 @@
 //! New voters: one counts towards a leader's quorum at once, but in an election only once it has
 //! joined.
 
-use crate::cluster::bridge;
-use crate::cluster::histories::{STEADY, must_exit, must_have, put};
+use crate::bridge;
+use crate::histories::{STEADY, must_exit, must_have, put};
 use rusd_testkit::cluster::Cluster;
 use rusd_testkit::eventually;
 use rusd_testkit::operator::{

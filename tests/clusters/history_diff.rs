@@ -1,6 +1,6 @@
 //! `rusd history` and `rusd diff`, against both a real etcd and rusd.
 
-use crate::cluster::undo::{both, command, delete, json_lines, put_on};
+use crate::undo::{both, command, delete, json_lines, put_on};
 use rusd::pb::etcdserverpb::{
     CompactionRequest, LeaseGrantRequest, PutRequest, RequestOp, TxnRequest, request_op,
 };

@@ -1,7 +1,7 @@
 //! Storage formats in a cluster: members with different formats, online conversion, the quota,
 //! and the log that is retained for a restarting member.
 
-use crate::cluster::metrics::value as metric;
+use crate::metrics::value as metric;
 use rusd_testkit::client::Client;
 use rusd_testkit::cluster::Cluster;
 use rusd_testkit::operator::{CALM, QUICK, retry, wait_equal};

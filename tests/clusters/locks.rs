@@ -1,8 +1,8 @@
 //! Lock and Campaign when calls are cancelled, repeated or delayed, and reads from a member that
 //! lags. `tests/sim/locks.rs` does the same at random, under faults.
 
-use crate::cluster::bridge::{self, Bridge};
-use crate::cluster::logins::{enable_auth, log_in, with_token};
+use crate::bridge::{self, Bridge};
+use crate::logins::{enable_auth, log_in, with_token};
 use rusd::pb::etcdserverpb as pb;
 use rusd::pb::mvccpb::KeyValue;
 use rusd_testkit::client::Client;

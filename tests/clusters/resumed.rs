@@ -1,8 +1,8 @@
 //! Resumable snapshot transfer: after each broken connection the transfer continues where it
 //! stopped, even from another sender.
 
-use crate::cluster::bridge::{self, Bridge};
-use crate::cluster::metrics::value as value_of;
+use crate::bridge::{self, Bridge};
+use crate::metrics::value as value_of;
 use rusd::pb::etcdserverpb as pb;
 use rusd_testkit::client::Client;
 use rusd_testkit::cluster::Cluster;

@@ -1,7 +1,7 @@
 //! Split-brain prevention: a cluster is bootstrapped again with the same ids. The two incarnations
 //! never merge, and only a lone voter yields.
 
-use crate::cluster::histories::{
+use crate::histories::{
     STEADY, copy, disaster, must_exit, must_have, must_report_conflict, must_wait, put, restore,
     restored, save,
 };

@@ -8,47 +8,41 @@ use std::path::Path;
 const FOLLOWED: &[(&str, &str)] = &[
     (
         "is mounted, and that --data-dir is right",
-        "clusters/cluster/advice/mod.rs a_member_whose_disk_is_not_mounted_finds_its_data_again",
+        "clusters/advice/mod.rs a_member_whose_disk_is_not_mounted_finds_its_data_again",
     ),
     (
         "first start a member that has its data with --force-new-cluster",
-        "clusters/cluster/advice/mod.rs without_a_majority_the_one_with_data_goes_on_first",
+        "clusters/advice/mod.rs without_a_majority_the_one_with_data_goes_on_first",
     ),
     (
         "replace it (rusd replace {id:x})",
-        "clusters/cluster/advice/mod.rs a_member_that_has_lost_its_data_is_replaced",
+        "clusters/advice/mod.rs a_member_that_has_lost_its_data_is_replaced",
     ),
-    (
-        "remove the flag",
-        "clusters/cluster/advice/mod.rs a_flag_that_is_no_longer_needed_is_taken_out",
-    ),
-    (
-        "To rejoin, it must be added first",
-        "clusters/cluster/advice/mod.rs a_removed_member_comes_back",
-    ),
+    ("remove the flag", "clusters/advice/mod.rs a_flag_that_is_no_longer_needed_is_taken_out"),
+    ("To rejoin, it must be added first", "clusters/advice/mod.rs a_removed_member_comes_back"),
     (
         "Start the missing voters",
-        "clusters/cluster/voters.rs a_replacement_that_starts_after_a_second_failure_needs_the_leader",
+        "clusters/voters.rs a_replacement_that_starts_after_a_second_failure_needs_the_leader",
     ),
     (
         "found data inconsistency with peers",
-        "clusters/cluster/advice/mod.rs a_member_that_differs_is_replaced",
+        "clusters/advice/mod.rs a_member_that_differs_is_replaced",
     ),
     (
         "Replace this member (rusd replace NAME)",
-        "clusters/cluster/wiped.rs a_damaged_member_gets_the_same_remedy",
+        "clusters/wiped.rs a_damaged_member_gets_the_same_remedy",
     ),
     (
         "or restore from a backup",
-        "clusters/cluster/advice/mod.rs the_only_member_that_is_damaged_is_restored",
+        "clusters/advice/mod.rs the_only_member_that_is_damaged_is_restored",
     ),
     (
         "Restore all members, including those that are done",
-        "clusters/cluster/restored.rs a_second_restore_reuses_neither_revisions_nor_terms",
+        "clusters/restored.rs a_second_restore_reuses_neither_revisions_nor_terms",
     ),
     (
         "belongs to an etcd whose database is missing",
-        "clusters/cluster/advice/mod.rs an_etcd_without_its_database_is_restored",
+        "clusters/advice/mod.rs an_etcd_without_its_database_is_restored",
     ),
     (
         "so only etcd can apply it",
@@ -72,64 +66,58 @@ const FOLLOWED: &[(&str, &str)] = &[
     ),
     (
         "or use another member that has its data",
-        "clusters/cluster/advice/mod.rs a_needlessly_forced_member_starts_without_the_flag",
+        "clusters/advice/mod.rs a_needlessly_forced_member_starts_without_the_flag",
     ),
     (
         "To remove them anyway, stop them first",
-        "clusters/cluster/advice/mod.rs a_needlessly_forced_member_starts_without_the_flag",
+        "clusters/advice/mod.rs a_needlessly_forced_member_starts_without_the_flag",
     ),
     (
         "use the data dir of a voter",
-        "clusters/cluster/advice/mod.rs in_the_place_of_a_learner_a_voter_goes_on",
+        "clusters/advice/mod.rs in_the_place_of_a_learner_a_voter_goes_on",
     ),
     (
         "belong to another history of this cluster",
-        "clusters/cluster/advice/mod.rs of_two_histories_the_restored_one_goes_on",
+        "clusters/advice/mod.rs of_two_histories_the_restored_one_goes_on",
     ),
     (
         "If the data here are the right ones",
-        "clusters/cluster/advice/mod.rs of_two_histories_the_old_one_goes_on",
+        "clusters/advice/mod.rs of_two_histories_the_old_one_goes_on",
     ),
     (
         "does not bootstrap one; start it again",
-        "clusters/cluster/incarnations.rs a_pod_that_wrongly_bootstrapped_joins_at_its_next_start",
+        "clusters/incarnations.rs a_pod_that_wrongly_bootstrapped_joins_at_its_next_start",
     ),
     (
         "split brain: the data of member",
-        "clusters/cluster/incarnations.rs \
+        "clusters/incarnations.rs \
          a_first_member_that_has_founded_an_empty_cluster_yields_when_the_others_return",
     ),
     (
         "Stop those whose data should not be used",
-        "clusters/cluster/histories.rs a_member_restored_from_another_backup_waits",
+        "clusters/histories.rs a_member_restored_from_another_backup_waits",
     ),
     (
         "and the leader has others in their place",
-        "clusters/cluster/advice/mod.rs what_only_one_remembers_is_given_up",
+        "clusters/advice/mod.rs what_only_one_remembers_is_given_up",
     ),
-    (
-        "If its data are the right ones",
-        "clusters/cluster/advice/mod.rs what_only_one_remembers_goes_on",
-    ),
-    (
-        "so keep a copy of this data dir",
-        "clusters/cluster/advice/mod.rs what_only_one_remembers_goes_on",
-    ),
+    ("If its data are the right ones", "clusters/advice/mod.rs what_only_one_remembers_goes_on"),
+    ("so keep a copy of this data dir", "clusters/advice/mod.rs what_only_one_remembers_goes_on"),
     (
         "has lost entries that it had acknowledged",
-        "clusters/cluster/histories.rs a_rolled_back_member_exits_until_it_is_replaced",
+        "clusters/histories.rs a_rolled_back_member_exits_until_it_is_replaced",
     ),
     (
         "Without this file it starts and votes",
-        "clusters/cluster/advice/mod.rs a_rolled_back_single_member_continues",
+        "clusters/advice/mod.rs a_rolled_back_single_member_continues",
     ),
     (
         "but failed to restart itself; start it again",
-        "clusters/cluster/wiped.rs a_replaced_member_that_reached_no_peer_joins_later",
+        "clusters/wiped.rs a_replaced_member_that_reached_no_peer_joins_later",
     ),
     (
         "Start it again to rebuild the index",
-        "clusters/cluster/advice/mod.rs a_member_rebuilds_its_index_and_compares",
+        "clusters/advice/mod.rs a_member_rebuilds_its_index_and_compares",
     ),
     (
         "Start it with the version of rusd that wrote it",
@@ -141,7 +129,7 @@ const FOLLOWED: &[(&str, &str)] = &[
     ),
     (
         "this member would remove the others at its next start",
-        "clusters/cluster/restored.rs stale_member_lists_create_no_second_cluster",
+        "clusters/restored.rs stale_member_lists_create_no_second_cluster",
     ),
     (
         "Give it its own --data-dir",
@@ -162,7 +150,7 @@ const FOLLOWED: &[(&str, &str)] = &[
     ),
     (
         "once without the flag, and then with it",
-        "clusters/cluster/alone.rs a_survivor_goes_on_with_all_that_was_acknowledged_and_grows_again",
+        "clusters/alone.rs a_survivor_goes_on_with_all_that_was_acknowledged_and_grows_again",
     ),
     (
         "Make room on that disk",
@@ -186,16 +174,10 @@ const FOLLOWED: &[(&str, &str)] = &[
         "add its successor to the file",
         "../crates/transport/tests/handshakes.rs renewed_files_count_from_the_next_connection_on",
     ),
-    ("selects another port", "clusters/cluster/advice/mod.rs a_taken_port_is_replaced"),
-    ("` unpacks it", "clusters/cluster/advice/mod.rs a_backup_is_unpacked_or_copied_once_more"),
-    (
-        "Copy it once more",
-        "clusters/cluster/advice/mod.rs a_backup_is_unpacked_or_copied_once_more",
-    ),
-    (
-        "Take an earlier backup",
-        "clusters/cluster/advice/mod.rs a_backup_is_unpacked_or_copied_once_more",
-    ),
+    ("selects another port", "clusters/advice/mod.rs a_taken_port_is_replaced"),
+    ("` unpacks it", "clusters/advice/mod.rs a_backup_is_unpacked_or_copied_once_more"),
+    ("Copy it once more", "clusters/advice/mod.rs a_backup_is_unpacked_or_copied_once_more"),
+    ("Take an earlier backup", "clusters/advice/mod.rs a_backup_is_unpacked_or_copied_once_more"),
     (
         "it can be restored with that flag",
         "beside_etcd/etcd_files/damaged.rs a_copied_database_is_restored_as_it_says",

@@ -1,7 +1,7 @@
 //! Mixed-version clusters: releases differ in the peer protocol they announce and in the commands
 //! they support.
 
-use crate::cluster::corruption::alter;
+use crate::corruption::alter;
 use pb::downgrade_request::DowngradeAction::{Cancel, Enable, Validate};
 use prost::Message;
 use rusd::pb::etcdserverpb as pb;

@@ -1,7 +1,7 @@
 //! `rusd undo --namespace` and `--object`, on objects that the tests write as an API server would.
 //! `make k8s` runs them beside real controllers.
 
-use crate::cluster::undo::{all, both, command, json_lines};
+use crate::undo::{all, both, command, json_lines};
 use rusd::pb::etcdserverpb::DeleteRangeRequest;
 use rusd_testkit::client::Client;
 use rusd_testkit::cluster::Cluster;

@@ -1,7 +1,7 @@
 //! Peer connections: a failover needs no new one, and one direction carries both.
 
-use crate::cluster::alerts::faulty;
-use crate::cluster::bridge::{self, Bridge};
+use crate::alerts::faulty;
+use crate::bridge::{self, Bridge};
 use rusd::pb::etcdserverpb::{LeaseGrantRequest, LeaseTimeToLiveRequest};
 use rusd_testkit::cluster::Cluster;
 use rusd_testkit::eventually;

@@ -5,8 +5,8 @@
 mod obey;
 mod table;
 
-use crate::cluster::corruption::altered_cluster;
-use crate::cluster::histories::{
+use crate::corruption::altered_cluster;
+use crate::histories::{
     STEADY, copy, disaster, move_leader, must_have, must_wait, put, restored, save,
 };
 use obey::obey;

@@ -1,6 +1,6 @@
 //! `rusd top` finds the prefix and the client that fill a store.
 
-use crate::cluster::undo::{both, command, json_lines};
+use crate::undo::{both, command, json_lines};
 use rusd::pb::etcdserverpb::watch_request::RequestUnion;
 use rusd::pb::etcdserverpb::{
     CompactionRequest, DeleteRangeRequest, PutRequest, RequestOp, TxnRequest, WatchCreateRequest,

@@ -1,6 +1,6 @@
 //! `rusd limit`: a limit set through one member is replicated and persistent.
 
-use crate::cluster::undo::{command, json_lines};
+use crate::undo::{command, json_lines};
 use rusd_testkit::client::Client;
 use rusd_testkit::cluster::Cluster;
 use rusd_testkit::operator::{QUICK, grow, retry, wait_equal};

@@ -1,8 +1,8 @@
 //! Endpoint failover in the built-in etcdctl, also with `--user`. All endpoints are proxies to one
 //! member, so the test controls which one the client uses.
 
-use crate::cluster::bridge::Bridge;
-use crate::cluster::metrics::value;
+use crate::bridge::Bridge;
+use crate::metrics::value;
 use rusd_testkit::cluster::Cluster;
 use rusd_testkit::process::Process;
 use rusd_testkit::{eventually, ports, rusd};
