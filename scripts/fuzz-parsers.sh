@@ -12,7 +12,7 @@ set -euo pipefail
 # Cargo calls this script again, as the wrapper of rustc.
 if [ "${RUSTC_WORKSPACE_WRAPPER:-}" = "$0" ]; then
     case ${CARGO_CRATE_NAME:-} in
-        rusd_api | rusd_backup | rusd_canary | rusd_frontend | rusd_kube | rusd_server | rusd_transport | rusd_gocompat)
+        rusd_api | rusd_backup | rusd_canary | rusd_frontend | rusd_kube | rusd_migration | rusd_snapshot | rusd_server | rusd_transport | rusd_gocompat)
             exec "$@" -Cpasses=sancov-module \
                 -Cllvm-args=-sanitizer-coverage-{level=4,inline-8bit-counters,pc-table,trace-compares}
             ;;
@@ -37,7 +37,7 @@ fuzz() {
 export -f fuzz
 
 programs=$(RUSTC_WORKSPACE_WRAPPER=$PWD/scripts/fuzz-parsers.sh "${CARGO:-cargo}" test --no-run --lib \
-    -p rusd-backup -p rusd-canary -p rusd-frontend -p rusd-kube -p rusd-server -p rusd-transport --features rusd-testkit/libfuzzer \
+    -p rusd-backup -p rusd-migration -p rusd-canary -p rusd-frontend -p rusd-kube -p rusd-server -p rusd-transport --features rusd-testkit/libfuzzer \
     --message-format=json-render-diagnostics |
     sed -n 's/.*"executable":"\([^"]*\)".*/\1/p')
 tests=()

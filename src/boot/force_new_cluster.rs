@@ -9,10 +9,10 @@
 //! A flag that was left in place is not applied again. After a power cut this member may be the
 //! first one up, and the others, which are only slower, would be removed with all their data.
 
-use crate::config::Config;
-use crate::identity::bootstrap::{self, ALREADY_FORCED, BootstrapError, member_dir};
-use crate::identity::{StoredIdentity, remote};
-use crate::server::Server;
+use rusd_config::Config;
+use rusd_identity::bootstrap::{self, ALREADY_FORCED, BootstrapError, member_dir};
+use rusd_identity::{StoredIdentity, remote};
+use rusd_server::Server;
 use rusd_storage::raft::OpenedStore;
 use rusd_storage::raft::types::Membership;
 use rusd_transport::Dialer;

@@ -7,12 +7,12 @@
 //! | clients | front | when it has caught up | the first signal; then requests are drained |
 
 use super::{BootError, DRAIN_TIMEOUT};
-use crate::config::KeepAlive;
-use crate::grpc::Api;
-use crate::grpc::middleware::Middleware;
-use crate::http;
-use crate::http::serve::{self, ConnKind, PingPolicy, ServeOptions};
-use crate::server::Server;
+use rusd_config::KeepAlive;
+use rusd_frontend::grpc::Api;
+use rusd_frontend::grpc::middleware::Middleware;
+use rusd_frontend::http;
+use rusd_frontend::http::serve::{self, ConnKind, PingPolicy, ServeOptions};
+use rusd_server::Server;
 use rusd_transport::{Listener as Open, Port};
 use std::sync::Arc;
 use std::time::Duration;

@@ -5,8 +5,8 @@
 //! the new connections, which it couldn't serve.
 
 use super::notify;
-use crate::config::Config;
-use crate::identity::bootstrap::member_dir;
+use rusd_config::Config;
+use rusd_identity::bootstrap::member_dir;
 use rusd_storage::progress::LogBackoff;
 use std::fs::{File, TryLockError};
 use std::time::{Duration, Instant};
@@ -41,7 +41,7 @@ pub fn wait(config: &Config) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::config::Flags;
+    use rusd_config::Flags;
 
     #[test]
     fn the_second_process_waits_for_the_lock() {

@@ -35,20 +35,6 @@ mod takeover_quorum;
 mod tasks;
 mod tls_setup;
 
-use crate::access::TokensError;
-use crate::backup::continuous::{Archive, ArchiveError};
-use crate::backup::takeover::{PreparedTakeover, TakeOver, TakeOverError};
-use crate::config::Config;
-use crate::grpc::Api;
-use crate::identity::bootstrap::{self, BootstrapError};
-use crate::identity::{fenced, ignored_flags};
-use crate::names::ETCD_VERSION;
-use crate::names::HUMAN_LOG_TARGET;
-use crate::server::Server;
-use crate::server::background::corruption;
-use crate::server::background::publish::{self, PublishError};
-use crate::server::consensus::{StartError, peer_diagnosis};
-use crate::spans::Spans;
 pub use assemble::start_consensus;
 use assemble::{InitialState, StoreSource, assemble};
 use listeners::Listeners;
@@ -56,8 +42,22 @@ pub use ports::{PortError, Ports};
 pub use preflight::{CheckError, check_takeover};
 pub use process::{run, run_with, stop_signal};
 pub use results::ResultDispatcher;
+use rusd_backup::continuous::{Archive, ArchiveError};
 use rusd_canary::{Canary, CanaryError};
+use rusd_config::Config;
+use rusd_config::names::ETCD_VERSION;
+use rusd_config::names::HUMAN_LOG_TARGET;
+use rusd_frontend::grpc::Api;
+use rusd_identity::bootstrap::{self, BootstrapError};
+use rusd_identity::{fenced, ignored_flags};
+use rusd_logging::spans::Spans;
+use rusd_migration::takeover::{PreparedTakeover, TakeOver, TakeOverError};
 use rusd_network::membership::FencingReason;
+use rusd_server::Server;
+use rusd_server::access::TokensError;
+use rusd_server::background::corruption;
+use rusd_server::background::publish::{self, PublishError};
+use rusd_server::consensus::{StartError, peer_diagnosis};
 use rusd_storage::StorageError;
 use rusd_storage::types::LogPosition;
 use rusd_transport::{Dialer, Port};
@@ -129,22 +129,22 @@ pub enum BootError {
          ({0})"
     )]
     Rejoin(String),
-    #[error("{}", crate::identity::bootstrap::corrupt(*.0))]
+    #[error("{}", rusd_identity::bootstrap::corrupt(*.0))]
     Inconsistent(u64),
-    #[error("{}", crate::identity::bootstrap::wiped(*.0))]
+    #[error("{}", rusd_identity::bootstrap::wiped(*.0))]
     Wiped(u64),
-    #[error("{}", crate::identity::bootstrap::other_incarnation(*.member, .others))]
+    #[error("{}", rusd_identity::bootstrap::other_incarnation(*.member, .others))]
     OtherIncarnation { member: u64, others: String },
-    #[error("{}. Reported by member {peer:x}", crate::identity::bootstrap::split_brain(*.member))]
+    #[error("{}. Reported by member {peer:x}", rusd_identity::bootstrap::split_brain(*.member))]
     SplitBrain { member: u64, peer: u64 },
     #[error(
         "{0} already belongs to a cluster, so this member does not bootstrap one; start it \
          again to add it there"
     )]
     ClusterExists(String),
-    #[error("{}. Evidence: {evidence}", crate::identity::bootstrap::rolled_back(*.member))]
+    #[error("{}. Evidence: {evidence}", rusd_identity::bootstrap::rolled_back(*.member))]
     RolledBack { member: u64, evidence: String },
-    #[error("{}", crate::identity::bootstrap::diverged(*.member, *.index))]
+    #[error("{}", rusd_identity::bootstrap::diverged(*.member, *.index))]
     Diverged { member: u64, index: u64 },
 }
 
@@ -179,12 +179,12 @@ pub(crate) enum Exit {
 
 /// Checks all that can be checked before a port is bound.
 pub(crate) fn prepare(config: &Config) -> Result<TlsSetup, BootError> {
-    crate::identity::canary::check_directory(config).map_err(CanaryError::from)?;
+    rusd_identity::canary::check_directory(config).map_err(CanaryError::from)?;
     let secured = TlsSetup::new(config)?;
     if let Some(backup) = &config.backups.continuous {
         Archive::check_settings(&backup.access)?;
         // On a later start, a missing directory may be a volume that is not mounted.
-        if crate::server::continuous::saved_hold(&config.data_dir.join("member")).is_none() {
+        if rusd_server::continuous::saved_hold(&config.data_dir.join("member")).is_none() {
             Archive::create_directory(&backup.access);
         }
     }

@@ -6,14 +6,14 @@
 //! yet (`rejoin.rs`).
 
 use super::startup_progress::StartupProgress;
-use crate::identity::{self, remote};
-use crate::server::Server;
-use crate::server::consensus::peer_diagnosis;
+use rusd_identity::{self as identity, remote};
 use rusd_network::PeerLinks;
 use rusd_network::membership::{
     BootstrapAction, FencingReason, GracePeriod, InitialPeer, decide_bootstrap,
 };
 use rusd_network::timeouts::{PEER_STARTUP_TIMEOUT, SINGLE_MEMBER_DELAY};
+use rusd_server::Server;
+use rusd_server::consensus::peer_diagnosis;
 use rusd_transport::port_is_open;
 use std::collections::BTreeMap;
 use std::sync::Arc;

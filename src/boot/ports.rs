@@ -2,8 +2,8 @@
 //! touches no data. Clients can connect to a bound port that isn't served yet, and wait.
 
 use super::tls_setup::{CLIENT_TLS_SCHEMES, PEER_TLS_SCHEMES, TlsSetup};
-use crate::config::text::os_error_text;
-use crate::config::{Config, urls};
+use rusd_config::text::os_error_text;
+use rusd_config::{Config, urls};
 use rusd_transport::Port;
 use rusd_transport::tls::Acceptor;
 use std::io;
@@ -177,7 +177,7 @@ mod tests {
         let taken = TcpListener::bind("127.0.0.1:0").expect("a free port");
         let taken = taken.local_addr().expect("it is bound");
         let url = format!("http://{taken}");
-        let flags = crate::config::Flags::read(
+        let flags = rusd_config::Flags::read(
             &[
                 format!("--listen-metrics-urls={url}"),
                 "--listen-peer-urls=http://127.0.0.1:0".into(),

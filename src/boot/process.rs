@@ -5,7 +5,7 @@ use super::signals::Signals;
 use super::{
     BootError, Exit, Owner, Ports, Runtimes, StopRequest, live_takeover, lock_wait, notify, prepare,
 };
-use crate::config::Config;
+use rusd_config::Config;
 use std::cell::Cell;
 use std::os::unix::process::CommandExt;
 use std::process::Command;
@@ -77,7 +77,7 @@ pub fn stop_signal() -> Result<CancellationToken, BootError> {
 
 /// Replaces this process with a new one, with the same arguments. Returns only on failure.
 fn reexec() -> std::io::Error {
-    crate::logging::flush();
+    rusd_logging::flush();
     let mut command = match rusd_sys::system().executable() {
         Ok(path) => Command::new(path),
         Err(error) => return error,

@@ -5,8 +5,8 @@
 //! id, as it would have at startup, and is started again. Otherwise an operator may still be
 //! about to add it, and the next start finds that member.
 
-use crate::identity::{self, bootstrap};
-use crate::server::Server;
+use rusd_identity::{self as identity, bootstrap};
+use rusd_server::Server;
 use std::time::{Duration, Instant};
 
 /// The rejecting peer may have just started, and have applied the removal but not yet the addition.

@@ -1,9 +1,9 @@
 //! Dispatches the results of applied entries to waiting requests, to lease expiry and to the auth
 //! tokens.
 
-use crate::access::{ETCD_TOKEN_OFFSET, Tokens};
-use crate::server::consensus::waiters::Waiters;
-use crate::server::leases::Leases;
+use rusd_server::access::{ETCD_TOKEN_OFFSET, Tokens};
+use rusd_server::consensus::waiters::Waiters;
+use rusd_server::leases::Leases;
 use rusd_storage::command::{ApplyResult, TokenChange};
 use rusd_storage::raft::ResultSink;
 use rusd_storage::types::LogPosition;

@@ -16,9 +16,9 @@
 
 use super::listeners::Listeners;
 use super::{StopRequest, notify};
-use crate::http::serve;
-use crate::server::{Server, continuous};
 use parking_lot::Mutex;
+use rusd_frontend::http::serve;
+use rusd_server::{Server, continuous};
 use rusd_storage::StorageError;
 use rusd_storage::progress::{LogBackoff, format_duration};
 use std::time::Duration;

@@ -10,10 +10,10 @@
 //! | waits for something else | what it waits for | isn't extended, so a hung start is killed |
 
 use super::notify;
-use crate::config::{Config, Discovery};
-use crate::server::Server;
-use crate::server::consensus::peer_diagnosis;
 use parking_lot::Mutex;
+use rusd_config::{Config, Discovery};
+use rusd_server::Server;
+use rusd_server::consensus::peer_diagnosis;
 use rusd_storage::progress::{LogBackoff, ProgressTracker, format_duration};
 use rusd_transport::Dialer;
 use std::sync::{Arc, OnceLock};

@@ -5,14 +5,14 @@
 use super::BootError;
 use super::preflight::{CheckError, http2};
 use super::startup_progress::StartupProgress;
-use crate::config::KeepAlive;
-use crate::http::serve::{self, ConnKind, PingPolicy, ServeOptions};
-use crate::identity::{InitialMember, StoredIdentity, remote};
 use axum::routing::get;
 use axum::{Json, Router};
 use futures::FutureExt;
 use futures::stream::{FuturesUnordered, StreamExt};
 use http::StatusCode;
+use rusd_config::KeepAlive;
+use rusd_frontend::http::serve::{self, ConnKind, PingPolicy, ServeOptions};
+use rusd_identity::{InitialMember, StoredIdentity, remote};
 use rusd_transport::{Dialer, Port};
 use serde_json::{Value, json};
 use std::time::Duration;

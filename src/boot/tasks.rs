@@ -16,27 +16,27 @@
 
 use super::new_cluster;
 use super::startup_progress::StartupProgress;
-use crate::grpc::Api;
-use crate::identity::InitialMember;
-use crate::metrics::recent;
-use crate::server::Server;
-use crate::server::background::compactor::{self, Compactor};
-use crate::server::background::{
+use futures::future::BoxFuture;
+use rusd_canary::Canary;
+use rusd_frontend::grpc::Api;
+use rusd_frontend::metrics::recent;
+use rusd_identity::InitialMember;
+use rusd_network::timeouts::SINGLE_MEMBER_DELAY;
+use rusd_network::{Service, routing};
+use rusd_server::Server;
+use rusd_server::background::compactor::{self, Compactor};
+use rusd_server::background::{
     backups, cluster_version, corruption, delta_purging, publish, reclaim, revision_times,
     self_check, slow_disk, space,
 };
-use crate::server::consensus::log_purging::LogPurger;
-use crate::server::consensus::{election, fast_failover, heartbeats, peer_diagnosis, quorum_loss};
-use crate::server::continuous;
-use crate::server::leases::leadership::RaftLeadership;
-use crate::server::members::fencing;
-use crate::server::verdict;
-use crate::watch::history::StateHistory;
-use futures::future::BoxFuture;
-use rusd_canary::Canary;
-use rusd_network::timeouts::SINGLE_MEMBER_DELAY;
-use rusd_network::{Service, routing};
+use rusd_server::consensus::log_purging::LogPurger;
+use rusd_server::consensus::{election, fast_failover, heartbeats, peer_diagnosis, quorum_loss};
+use rusd_server::continuous;
+use rusd_server::leases::leadership::RaftLeadership;
+use rusd_server::members::fencing;
+use rusd_server::verdict;
 use rusd_transport::Port;
+use rusd_watch::history::StateHistory;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::runtime::Handle;

@@ -1,8 +1,8 @@
 //! TLS setup: builds the acceptors for the ports and the dialer for peer connections from the
 //! flags.
 
-use crate::config::{AutoTls, Config, SideTls};
-use crate::server::background::certificates::Certificates;
+use rusd_config::{AutoTls, Config, SideTls};
+use rusd_server::background::certificates::Certificates;
 use rusd_transport::Dialer;
 use rusd_transport::tls::{
     Acceptor, Connector, GenerateError, PairFiles, Settings, TlsError, generate,

@@ -2,17 +2,17 @@
 //! opens a backup for `rusd history`, `diff` and `undo`.
 
 use super::print_stderr;
-use crate::backup::continuous::catalog::{Catalog, Window};
-use crate::backup::continuous::history::TimedRecord;
-use crate::backup::continuous::names::{Object, Timeline};
-use crate::backup::continuous::recover::{Point, Recovered};
-use crate::backup::continuous::target::{Resolved, Target};
-use crate::backup::continuous::time::{describe_time, format_time, parse_time};
-use crate::backup::continuous::{Archive, ArchiveError, Traffic};
-use crate::config::{Flags, StoreAccess, StoreUrl};
 use clap::{Arg, ArgAction, ArgMatches};
+use rusd_backup::continuous::catalog::{Catalog, Window};
+use rusd_backup::continuous::history::TimedRecord;
+use rusd_backup::continuous::names::{Object, Timeline};
+use rusd_backup::continuous::recover::{Point, Recovered};
+use rusd_backup::continuous::target::{Resolved, Target};
+use rusd_backup::continuous::time::{describe_time, format_time, parse_time};
+use rusd_backup::continuous::{Archive, ArchiveError, Traffic};
+use rusd_config::{Flags, StoreAccess, StoreUrl};
 use rusd_ctl::native::FlagKind;
-use rusd_ctl::undo::{
+use rusd_ops::undo::{
     self, ArchiveFailure, ArchiveOptions, ArchiveTarget, Backup, BackupKey, HistoryStep,
 };
 use rusd_storage::KeyValue;
@@ -271,14 +271,14 @@ fn change_step((record, time_ms): TimedRecord) -> HistoryStep {
     HistoryStep::Change(backup_key(record.kv), time_ms)
 }
 
-/// Opens a backup for `rusd-ctl`.
+/// Opens a backup for `rusd-ops`.
 pub fn open(options: &ArchiveOptions) -> Result<Box<dyn undo::Archive>, ArchiveFailure> {
     let mut reader = Reader::open(options, None)?;
     let scratch = reader.choose_scratch();
     Ok(Box::new(KeyReader { reader, scratch }))
 }
 
-/// The archive blocks, and `rusd-ctl` calls from a runtime, so each call takes a thread.
+/// The archive blocks, and `rusd-ops` calls from a runtime, so each call takes a thread.
 struct KeyReader {
     reader: Reader,
     scratch: PathBuf,

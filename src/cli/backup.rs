@@ -2,14 +2,14 @@
 
 use super::archive::{self, Reader};
 use super::{EXIT_FAILURE, EXIT_USAGE, print, print_stderr};
-use crate::backup::continuous::TargetError;
-use crate::backup::continuous::audit::Finding;
-use crate::backup::continuous::catalog::{Catalog, Window};
-use crate::backup::continuous::names::{Cut, Kind};
-use crate::backup::continuous::time::format_time;
-use crate::backup::continuous::verify::{Depth, Passed};
-use crate::backup::continuous::{ArchiveError, generate_key};
 use clap::{Arg, ArgMatches, Command};
+use rusd_backup::continuous::TargetError;
+use rusd_backup::continuous::audit::Finding;
+use rusd_backup::continuous::catalog::{Catalog, Window};
+use rusd_backup::continuous::names::{Cut, Kind};
+use rusd_backup::continuous::time::format_time;
+use rusd_backup::continuous::verify::{Depth, Passed};
+use rusd_backup::continuous::{ArchiveError, generate_key};
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
 use std::process::ExitCode;

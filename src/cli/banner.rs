@@ -1,7 +1,7 @@
 //! What a member prints on a terminal once it serves.
 
-use crate::config::{Config, UiAccess};
-use crate::names::ETCD_VERSION;
+use rusd_config::names::ETCD_VERSION;
+use rusd_config::{Config, UiAccess};
 use rusd_gocompat::shell_quote;
 use url::Url;
 
@@ -60,7 +60,7 @@ fn the_ui_is_named_where_a_browser_finds_it() {
         ("--rusd-ui=off", None),
     ] {
         let arguments = [flag.into(), "--advertise-client-urls=http://127.0.0.1:1".into()];
-        let flags = crate::config::Flags::read(&arguments, &[]).expect(flag);
+        let flags = rusd_config::Flags::read(&arguments, &[]).expect(flag);
         let text = text(&Config::new(&flags).expect(flag));
         assert_eq!(text.lines().find_map(|line| line.strip_prefix("  Web UI   ")), expected);
     }

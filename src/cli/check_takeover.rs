@@ -3,8 +3,8 @@
 use super::backup::fail;
 use super::{EXIT_FAILURE, EXIT_USAGE, print};
 use crate::boot;
-use crate::config::{Config, Flags, ParseError};
 use clap::{Arg, ArgMatches, Command};
+use rusd_config::{Config, Flags, ParseError};
 use std::process::ExitCode;
 
 pub fn command() -> Command {

@@ -66,8 +66,8 @@ fn for_shells(argument: Arg) -> Arg {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::config::flags::{self, FlagKind};
     use clap::ValueEnum;
+    use rusd_config::flags::{self, FlagKind};
     use std::fmt::Write as _;
     use std::io::Write;
     use std::process::{Command, Stdio};

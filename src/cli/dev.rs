@@ -2,10 +2,10 @@
 
 use super::{EXIT_FAILURE, EXIT_USAGE, banner, escape_lines, member, print, print_stderr};
 use crate::boot::{self, BootError};
-use crate::config::{Config, ConfigError, Flags, ParseError, flags};
-use crate::logging::{Logging, LoggingError};
 use crate::{Cluster, ErrorKind};
 use clap::{Arg, ArgMatches, Command, value_parser};
+use rusd_config::{Config, ConfigError, Flags, ParseError, flags};
+use rusd_logging::{Logging, LoggingError};
 use std::path::PathBuf;
 use std::process::ExitCode;
 use tokio::signal::unix::{SignalKind, signal};

@@ -3,9 +3,9 @@
 
 use super::{EXIT_FAILURE, EXIT_USAGE, help, print};
 use crate::boot;
-use crate::config::{Config, ConfigError, Flags, ParseError, flags};
-use crate::doctor::{self, Check, Finding, Level, RunningMember, Scope};
 use clap::{Arg, ArgMatches, Command};
+use rusd_config::{Config, ConfigError, Flags, ParseError, flags};
+use rusd_doctor::{self as doctor, Check, Finding, Level, RunningMember, Scope};
 use rusd_gocompat::escape_unprintable;
 use rusd_network::MAX_REQUEST_BYTES;
 use serde_json::json;

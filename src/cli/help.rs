@@ -1,7 +1,7 @@
 //! `rusd help`, `--help`, `-h`, and suggestions for mistyped arguments.
 
 use super::{ctl, print, print_stderr};
-use crate::config::{Diagnostic, suggestions, value};
+use rusd_config::{Diagnostic, suggestions, value};
 use std::process::ExitCode;
 
 /// Usage summary. It is also printed after an invalid flag.
@@ -130,7 +130,7 @@ pub fn advice(message: &str) -> Option<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::config::flags::{self, FLAGS};
+    use rusd_config::flags::{self, FLAGS};
 
     #[test]
     fn the_summary_names_every_command_and_only_real_flags() {

@@ -21,12 +21,12 @@
 //! `RUSD_JOIN_ENDPOINTS` overrides the endpoints, since a pod's `etcdctl` uses only its own member.
 
 use super::{EXIT_FAILURE, member, pod_snapshots, print};
-use crate::config::{Config, Flags};
-use crate::identity;
-use crate::identity::bootstrap::member_dir;
 use clap::{Arg, ArgAction, ArgMatches, Command};
 use rusd_client::pb::Member;
-use rusd_ctl::admin::{Admin, AdminError};
+use rusd_config::{Config, Flags};
+use rusd_identity as identity;
+use rusd_identity::bootstrap::member_dir;
+use rusd_ops::admin::{Admin, AdminError};
 use rusd_storage::LogPosition;
 use rusd_storage::command::ApplyResult;
 use rusd_storage::{engine, raft};

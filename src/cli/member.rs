@@ -6,10 +6,10 @@ use super::{
     version,
 };
 use crate::boot::{self, BootError};
-use crate::config::{Config, Diagnostic, Flags, Notice, ParseError, flags, suggestions};
-use crate::identity::bootstrap::BootstrapError;
-use crate::logging::{self, Logging, LoggingError};
-use crate::names::{HUMAN_LOG_TARGET, STRUCTURED_LOG_TARGET};
+use rusd_config::names::{HUMAN_LOG_TARGET, STRUCTURED_LOG_TARGET};
+use rusd_config::{Config, Diagnostic, Flags, Notice, ParseError, flags, suggestions};
+use rusd_identity::bootstrap::BootstrapError;
+use rusd_logging::{self as logging, Logging, LoggingError};
 use std::process::ExitCode;
 
 /// Parses the flags and serves until the member exits. `is_orchestrated` is set by `rusd join`.

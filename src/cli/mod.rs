@@ -1,7 +1,7 @@
 //! Command-line entry point: subcommand dispatch, output and exit codes. Without a subcommand the
 //! process runs a member (`member.rs`), so `rusd --flags` is a drop-in for `etcd --flags`. A
 //! subcommand is the first argument, and has its own file and a row in `SUBCOMMANDS`, unless
-//! `rusd-ctl` declares it (`native.rs`).
+//! `rusd-ops` declares it (`native.rs`).
 //!
 //! | outcome | stdout | stderr | exit code |
 //! |---|---|---|---|
@@ -42,11 +42,11 @@ mod version;
 
 pub use utl::LocalFiles;
 
-use crate::config::{Flags, arguments, suggestions};
-use crate::logging::Logging;
-use crate::names::{HUMAN_LOG_TARGET, STRUCTURED_LOG_TARGET};
 use clap::{Arg, ArgMatches, Command};
+use rusd_config::names::{HUMAN_LOG_TARGET, STRUCTURED_LOG_TARGET};
+use rusd_config::{Flags, arguments, suggestions};
 use rusd_gocompat::DurationError;
+use rusd_logging::Logging;
 use std::error::Error;
 use std::io::{self, Write};
 use std::process::ExitCode;

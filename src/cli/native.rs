@@ -1,11 +1,11 @@
-//! The commands that `rusd-ctl` declares, parses and runs. clap gets a description of them, only
+//! The commands that `rusd-ops` declares, parses and runs. clap gets a description of them, only
 //! for help and completion.
 
 use super::{archive, print_stderr, records};
-use crate::doctor::RunningMember;
 use clap::{Arg, ArgAction, Command, value_parser};
 use rusd_ctl::native::{self, Flag, FlagKind, GLOBAL, NativeCommand};
-use rusd_ctl::{limits, members, status, top, undo};
+use rusd_doctor::RunningMember;
+use rusd_ops::{limits, members, status, top, undo};
 use std::ffi::OsString;
 use std::process::ExitCode;
 

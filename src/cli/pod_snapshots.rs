@@ -6,13 +6,13 @@
 use super::restore::bump_arg;
 use super::utl::LocalFiles;
 use super::{EXIT_FAILURE, print, print_stderr};
-use crate::backup::continuous::Archive;
-use crate::backup::continuous::catalog::Catalog;
-use crate::backup::continuous::target::RestorePoint;
-use crate::config::Config;
 use clap::{Arg, ArgAction, ArgMatches, Command, value_parser};
-use rusd_ctl::admin::Admin;
+use rusd_backup::continuous::Archive;
+use rusd_backup::continuous::catalog::Catalog;
+use rusd_backup::continuous::target::RestorePoint;
+use rusd_config::Config;
 use rusd_ctl::utl::DataFiles;
+use rusd_ops::admin::Admin;
 use std::fs::{self, File};
 use std::io::{self, Write};
 use std::os::unix::fs::DirBuilderExt;

@@ -3,7 +3,6 @@
 
 use super::{EXIT_FAILURE, log_at, member, print, print_stderr};
 use crate::boot;
-use crate::config::{self, Config, Flags, arguments, flags, value};
 use crate::proxy::balancer::KeepaliveConfig;
 use crate::proxy::endpoints::EndpointSource;
 use crate::proxy::forwarder::MessageLimits;
@@ -12,6 +11,7 @@ use crate::proxy::namespace::Namespace;
 use crate::proxy::resolver::ResolverConfig;
 use clap::parser::ValueSource;
 use clap::{Arg, ArgAction, ArgMatches, Command, value_parser};
+use rusd_config::{self as config, Config, Flags, arguments, flags, value};
 use rusd_transport::tls::{Certificate, Settings};
 use std::ffi::OsString;
 use std::net::SocketAddr;

@@ -2,16 +2,16 @@
 
 use super::archive::{Reader, on_thread, target};
 use super::print_stderr;
-use crate::backup::continuous::catalog::Window;
-use crate::backup::continuous::recover::Point;
-use crate::backup::continuous::target::{Resolved, Target};
-use crate::backup::keys::RetainedHistory;
-use rusd_ctl::undo::{
+use rusd_backup::continuous::catalog::Window;
+use rusd_backup::continuous::recover::Point;
+use rusd_backup::continuous::target::{Resolved, Target};
+use rusd_backup::keys::RetainedHistory;
+use rusd_ops::undo::{
     ArchiveFailure, ArchiveTarget, BackupKey, RecordSink, RecordSource, RecordsLocation,
 };
 use rusd_storage::Record;
 
-/// Opens a source for `rusd-ctl`, which doesn't know the formats.
+/// Opens a source for `rusd-ops`, which doesn't know the formats.
 pub fn open(
     location: &RecordsLocation,
     at: &ArchiveTarget,

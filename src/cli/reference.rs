@@ -2,9 +2,9 @@
 //! current.
 
 use super::{LocalFiles, native};
-use crate::config::arguments;
-use crate::config::flags::{self, FLAGS, LegacyFlag};
 use clap::{Arg, Command};
+use rusd_config::arguments;
+use rusd_config::flags::{self, FLAGS, LegacyFlag};
 
 const REGENERATE: &str = "RUSD_REWRITE=1 cargo test --workspace --lib cli::reference";
 

@@ -3,14 +3,14 @@
 
 use super::archive::{self, Reader};
 use super::{escape_lines, print, print_stderr};
-use crate::backup::continuous::ArchiveError;
-use crate::backup::continuous::names::Cut;
-use crate::backup::continuous::recover::Recovered;
-use crate::backup::continuous::target::{Resolved, RestorePoint, Target};
-use crate::backup::continuous::time::{format_time, now_ms};
-use crate::backup::restore::BUMP_STEP;
-use crate::config::{Config, Flags, urls};
 use clap::{Arg, ArgAction, ArgGroup, ArgMatches, Command, value_parser};
+use rusd_backup::continuous::ArchiveError;
+use rusd_backup::continuous::names::Cut;
+use rusd_backup::continuous::recover::Recovered;
+use rusd_backup::continuous::target::{Resolved, RestorePoint, Target};
+use rusd_backup::continuous::time::{format_time, now_ms};
+use rusd_backup::restore::BUMP_STEP;
+use rusd_config::{Config, Flags, urls};
 use rusd_ctl::EtcdQuota;
 use rusd_gocompat::quote;
 use std::error::Error;

@@ -4,15 +4,15 @@
 use super::archive::backup_key;
 use super::records::warn_of_unapplied_entries;
 use super::{log_without_flags, native, print, print_stderr};
-use crate::backup::inspect::{InspectError, Inspected, inspect};
-use crate::backup::keys;
-use crate::backup::restore::Restore;
-use crate::backup::status::{Prefix, Status};
-use crate::config::urls;
 use clap::{Arg, ArgAction, ArgMatches, Command, value_parser};
+use rusd_backup::inspect::{InspectError, Inspected, inspect};
+use rusd_backup::keys;
+use rusd_backup::restore::Restore;
+use rusd_backup::status::{Prefix, Status};
+use rusd_config::urls;
 use rusd_ctl::EtcdQuota;
-use rusd_ctl::undo::{Backup, BackupQuery, snapshot_get};
 use rusd_gocompat::format_size;
+use rusd_ops::undo::{Backup, BackupQuery, snapshot_get};
 use std::error::Error;
 use std::fmt::Write;
 use std::path::{Path, PathBuf};
@@ -150,7 +150,7 @@ fn check() -> Command {
         .arg(file())
 }
 
-/// Opens a backup for `rusd-ctl`, which doesn't know the file formats.
+/// Opens a backup for `rusd-ops`, which doesn't know the file formats.
 fn open(wanted: &BackupQuery) -> Result<Backup, Box<dyn Error + Send + Sync>> {
     let BackupQuery { path, key, range_end, revision } = wanted;
     let found = keys::find(path, key, range_end, *revision)?;
@@ -213,7 +213,7 @@ fn run_restore(file: &Path, matches: &ArgMatches) -> ExitCode {
         token: text("initial-cluster-token"),
         skip_hash_check: matches.get_flag("skip-hash-check"),
         bump,
-        replaced: crate::backup::high_water::HighWater::default(),
+        replaced: rusd_backup::high_water::HighWater::default(),
     };
     tracing::info!(path = %restore.snapshot.display(), data_dir = %restore.data_dir.display(), "restoring snapshot");
     match restore.run() {

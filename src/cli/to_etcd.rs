@@ -1,13 +1,13 @@
 //! The parts of `rusd to-etcd` that need this host: the member's files, and its command line.
 
 use super::print_stderr;
-use crate::backup::to_etcd::{Obstacle, Summary, ToEtcd, ToEtcdError, check_running};
-use crate::config::flags::{self, LegacyFlag};
-use crate::doctor::RunningMember;
-use crate::identity::{self, bootstrap};
+use rusd_config::flags::{self, LegacyFlag};
 use rusd_ctl::native::NativeCommand;
-use rusd_ctl::status::LocalConnection;
-use rusd_ctl::to_etcd::{Action, Peers, Report, Request};
+use rusd_doctor::RunningMember;
+use rusd_identity::{self as identity, bootstrap};
+use rusd_migration::to_etcd::{Obstacle, Summary, ToEtcd, ToEtcdError, check_running};
+use rusd_ops::status::LocalConnection;
+use rusd_ops::to_etcd::{Action, Peers, Report, Request};
 use rusd_storage::engine::free_bytes;
 use rusd_storage::progress::ProgressTracker;
 use rusd_sys::processes::lock_holder;
@@ -21,7 +21,7 @@ use std::time::Duration;
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
 
 pub fn command() -> NativeCommand {
-    rusd_ctl::to_etcd::command(on_files, find_member)
+    rusd_ops::to_etcd::command(on_files, find_member)
 }
 
 fn on_files(request: &Request) -> Result<Option<Report>, Box<dyn Error>> {

@@ -3,11 +3,11 @@
 //! rusd's and etcd's formats.
 
 use super::{log_at, passthrough};
-use crate::backup::inspect::inspect;
-use crate::backup::restore::{Restore, RestoreError};
-use crate::backup::{hash, migrate, rewrite};
-use crate::config::urls;
 use clap::{ArgMatches, Command};
+use rusd_backup::inspect::inspect;
+use rusd_backup::restore::{Restore, RestoreError};
+use rusd_backup::{hash, migrate, rewrite};
+use rusd_config::urls;
 use rusd_ctl::utl::{self, DataFiles, Hash, LockTimeout, Status};
 use std::ffi::OsString;
 use std::path::Path;
@@ -55,7 +55,7 @@ impl DataFiles for LocalFiles {
             token: request.token.clone(),
             skip_hash_check: request.skip_hash_check,
             bump: Some(i64::try_from(request.bump).unwrap_or(i64::MAX)).filter(|by| *by > 0),
-            replaced: crate::backup::high_water::HighWater::default(),
+            replaced: rusd_backup::high_water::HighWater::default(),
         };
         if let Some(path) = request.wal_dir.as_ref().filter(|path| path.exists()) {
             return Err(format!("wal-dir {path:?} exists"));

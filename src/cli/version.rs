@@ -1,8 +1,8 @@
 //! `rusd version` and `rusd --version`.
 
 use super::print;
-use crate::names::{Commit, ETCD_VERSION};
 use clap::{ArgMatches, Command};
+use rusd_config::names::{Commit, ETCD_VERSION};
 use std::process::ExitCode;
 
 pub fn command() -> Command {

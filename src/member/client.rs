@@ -1,11 +1,11 @@
 //! A connection to an embedded member, so that a program needs no other crate to use it.
 
 use super::{Error, ErrorKind};
-use crate::config::Config;
 use crate::pb::etcdserverpb::kv_client::KvClient;
 use crate::pb::etcdserverpb::{DeleteRangeRequest, PutRequest, RangeRequest};
 use bytes::Bytes;
 use rusd_client::EndpointConnector;
+use rusd_config::Config;
 use rusd_transport::Dialer;
 use rusd_transport::tls::{Connector, Settings};
 use std::sync::Arc;

@@ -1,9 +1,9 @@
 //! The library's error, classified by what the caller can do next.
 
 use crate::boot::BootError;
-use crate::config::{ConfigError, ParseError};
-use crate::identity::bootstrap::BootstrapError;
 use rusd_canary::CanaryError;
+use rusd_config::{ConfigError, ParseError};
+use rusd_identity::bootstrap::BootstrapError;
 use rusd_storage::StorageError;
 use std::fmt;
 use std::sync::Arc;

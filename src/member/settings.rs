@@ -3,8 +3,8 @@
 
 use super::error::{Error, ErrorKind};
 use crate::boot::{self, BootError, Ports, TlsSetup};
-use crate::config::{Config, Flags, memory_limit, urls};
-use crate::identity::{self, bootstrap};
+use rusd_config::{Config, Flags, memory_limit, urls};
+use rusd_identity::{self as identity, bootstrap};
 use std::path::PathBuf;
 use std::time::Duration;
 use url::Url;

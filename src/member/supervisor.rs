@@ -7,10 +7,10 @@
 use super::error::{Error, ErrorKind};
 use super::settings::{Bound, Settings, local_urls};
 use crate::boot::{BootError, Exit, Owner, Runtimes, StopRequest};
-use crate::config::Config;
-use crate::server::Server;
-use crate::server::consensus::Consensus;
 use parking_lot::Mutex;
+use rusd_config::Config;
+use rusd_server::Server;
+use rusd_server::consensus::Consensus;
 use std::sync::{Arc, Weak};
 use std::thread::{self, JoinHandle};
 use tokio::sync::{mpsc, watch};

@@ -1,6 +1,6 @@
 //! Endpoint discovery: the members' client URLs, from flags or DNS SRV records.
 
-use crate::config::text::os_error_text;
+use rusd_config::text::os_error_text;
 use rusd_gocompat::quote;
 use rusd_transport::dns::{self, LookupError, Server};
 use std::path::PathBuf;

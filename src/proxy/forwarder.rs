@@ -9,13 +9,13 @@
 
 use super::balancer::{Balancer, Connection};
 use super::status::{INVALID_TOKEN, upstream_error};
-use crate::grpc::deadline;
 use bytes::{Bytes, BytesMut};
 use futures::future::BoxFuture;
 use futures::{StreamExt, stream};
 use http::{Request, Response};
 use http_body::{Frame, SizeHint};
 use rusd_client::{DEADLINE_EXCEEDED, was_not_processed, with_deadline};
+use rusd_frontend::grpc::deadline;
 use std::convert::Infallible;
 use std::pin::Pin;
 use std::sync::Arc;

@@ -5,7 +5,7 @@
 
 use super::endpoints::{EndpointSource, SrvLookupError, host_and_port};
 use super::pool::{self, EndpointPool};
-use crate::config::text::os_error_text;
+use rusd_config::text::os_error_text;
 use rusd_gocompat::quote;
 use rusd_transport::dns::{self, Server};
 use std::io;

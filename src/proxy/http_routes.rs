@@ -3,8 +3,6 @@
 
 use super::status::UNAUTHENTICATED;
 use super::upstream::Upstream;
-use crate::http::{gzip, health};
-use crate::identity::remote;
 use crate::pb::etcdserverpb::RangeRequest;
 use crate::pb::etcdserverpb::kv_client::KvClient;
 use axum::Router;
@@ -12,6 +10,8 @@ use axum::extract::State;
 use axum::http::{HeaderMap, StatusCode};
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
+use rusd_frontend::http::{gzip, health};
+use rusd_identity::remote;
 use std::sync::Arc;
 use std::time::Duration;
 use tonic::{Code, Status};

@@ -7,7 +7,6 @@
 use super::Messages;
 use super::forwarder::Forwarder;
 use super::status::for_client;
-use crate::grpc::prefix_end;
 use crate::pb;
 use crate::pb::etcdserverpb::request_op::Request as Op;
 use crate::pb::etcdserverpb::response_op::Response as OpResponse;
@@ -21,6 +20,7 @@ use futures::stream::BoxStream;
 use futures::{StreamExt, TryStreamExt};
 use http::uri::PathAndQuery;
 use prost::Message;
+use rusd_frontend::grpc::prefix_end;
 use std::sync::Arc;
 use tonic::body::Body;
 use tonic::codec::CompressionEncoding::Gzip;

@@ -4,7 +4,6 @@
 use super::Messages;
 use super::status::for_client;
 use super::watch::{self, Watches};
-use crate::grpc::prefix_end;
 use crate::pb::etcdserverpb::kv_client::KvClient;
 use crate::pb::etcdserverpb::range_request::{SortOrder, SortTarget};
 use crate::pb::etcdserverpb::watch_request::RequestUnion;
@@ -17,6 +16,7 @@ use crate::pb::v3electionpb::{LeaderRequest, LeaderResponse};
 use bytes::Bytes;
 use futures::{StreamExt, TryFutureExt, TryStreamExt, stream};
 use rusd_client::COMPACTED;
+use rusd_frontend::grpc::prefix_end;
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;

@@ -3,7 +3,6 @@
 
 use super::forwarder::Forwarder;
 use super::keep_alive;
-use crate::grpc::prefix_end;
 use crate::pb::etcdserverpb::kv_client::KvClient;
 use crate::pb::etcdserverpb::lease_client::LeaseClient;
 use crate::pb::etcdserverpb::{
@@ -13,6 +12,7 @@ use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt, stream};
 use parking_lot::Mutex;
 use rusd_client::DEADLINE_EXCEEDED;
+use rusd_frontend::grpc::prefix_end;
 use serde_json::{Value, json};
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,7 +1,7 @@
 //! The errors that the proxy's clients see.
 
-use crate::grpc::transport::{self, MessageKind};
 use rusd_client::DEADLINE_EXCEEDED;
+use rusd_frontend::grpc::transport::{self, MessageKind};
 use std::error::Error;
 use tonic::{Status, TimeoutExpired};
 

@@ -6,9 +6,6 @@ use super::resolver::Resolver;
 use super::status::for_client;
 use super::watch::{self, Watches};
 use super::{Messages, keep_alive, observe, paths};
-use crate::grpc::transport::{self, ContentType};
-use crate::grpc::{deadline, middleware};
-use crate::metrics::Metrics;
 use crate::pb;
 use crate::pb::etcdserverpb::{
     Member, MemberListRequest, MemberListResponse, WatchRequest, WatchResponse,
@@ -20,6 +17,9 @@ use futures::future::BoxFuture;
 use futures::{StreamExt, TryStreamExt, stream};
 use prost::Message;
 use rusd_client::{DEADLINE_EXCEEDED, NO_LEADER, with_deadline};
+use rusd_frontend::grpc::transport::{self, ContentType};
+use rusd_frontend::grpc::{deadline, middleware};
+use rusd_frontend::metrics::Metrics;
 use rusd_transport::Dialer;
 use std::future::{Ready, pending, ready};
 use std::sync::Arc;

@@ -93,6 +93,9 @@ fn etcds_files_are_read_without_knowing_who_reads_them() {
             "rusd_etcdfiles",
             &[
                 "crates/backup/src/",
+                "crates/etcdfiles/",
+                "crates/migration/src/",
+                "crates/snapshot/src/",
                 "crates/canary/src/",
                 "src/boot/live_takeover.rs",
                 "src/boot/preflight/",

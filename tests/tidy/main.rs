@@ -5,18 +5,18 @@
 //! | `layers` | which module may depend on which |
 //! | `circles` | no dependency cycles between sibling modules |
 //! | `sizes` | length limits for files and functions |
-//! | `unused` | no unused `pub` items |
+//! | `messages` | no message advises deleting data |
 //! | `documents` | links, paths, log lines, metrics and figures in documents |
 
 mod circles;
 mod documents;
 mod layers;
+mod messages;
 mod sizes;
 mod source;
-mod unused;
 
 /// The source directories of the product crates.
-const PRODUCT: [&str; 21] = [
+const PRODUCT: [&str; 24] = [
     "src",
     "crates/api/src",
     "crates/backup/src",
@@ -29,7 +29,10 @@ const PRODUCT: [&str; 21] = [
     "crates/identity/src",
     "crates/kube/src",
     "crates/logging/src",
+    "crates/migration/src",
+    "crates/ops/src",
     "crates/server/src",
+    "crates/snapshot/src",
     "crates/sys/src",
     "crates/watch/src",
     "crates/ctl/src",

@@ -4,12 +4,12 @@
 //! Several members and clusters may share a directory: file names identify the owner, and no other
 //! files are ever removed.
 
-use super::contents::{self, ContentsError};
-use super::export::{Export, ExportError};
 use chrono::{DateTime, NaiveDateTime, Utc};
 use rusd_config::text::os_error_text;
 use rusd_etcdfiles::bolt::read::{Database, Lock, ReadError};
 use rusd_etcdfiles::bolt::{DigestWriter, check_digest};
+use rusd_snapshot::contents::{self, ContentsError};
+use rusd_snapshot::export::{Export, ExportError};
 use rusd_storage::engine::{free_bytes, sync_directory};
 use rusd_storage::transfer::PinnedState;
 use std::fs::{self, File};

@@ -1,12 +1,12 @@
 //! `etcdutl hashkv`: etcd's hash of the key history, for a database file or a rusd data dir.
 
-use super::contents::{self, ContentsError};
 use super::inspect::open_rusd;
 use super::rewrite::{LockTimeout, locked, when_unlocked};
 use bytes::Bytes;
 use rusd_etcdfiles::bolt::read::{Database, Lock, ReadError as DatabaseError};
 use rusd_etcdfiles::schema::{self, Revision};
 use rusd_identity as identity;
+use rusd_snapshot::contents::{self, ContentsError};
 use rusd_storage::mvcc::ReadError;
 use rusd_storage::{Rejection, StorageError};
 use std::collections::{HashMap, HashSet};

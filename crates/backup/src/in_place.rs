@@ -13,8 +13,8 @@
 use super::members::MemberChoice;
 use super::restore::{Restore, RestoreError, Restored};
 use super::source::{RecoveredSource, Source};
-use super::takeover::TakeOver;
 use rusd_identity as identity;
+use rusd_migration::takeover::TakeOver;
 use rusd_storage::REVISION_MAX;
 use rusd_storage::engine::{lock, sync_directory};
 use std::cmp::Ordering;

@@ -1,13 +1,13 @@
 //! Read-only inspection of a snapshot file or a data dir, of rusd or etcd.
 
-use super::contents::ContentsError;
-use super::export::{Export, ExportError};
 use super::file_type::{InvalidBackup, check_file_type};
 use super::status::Status;
 use rusd_etcdfiles::bolt::check_digest;
 use rusd_etcdfiles::bolt::read::{Database, Lock, ReadError};
 use rusd_etcdfiles::wal::{Log, WalError};
 use rusd_identity as identity;
+use rusd_snapshot::contents::ContentsError;
+use rusd_snapshot::export::{Export, ExportError};
 use rusd_storage::raft::{self, OpenedStore};
 use rusd_storage::{LogPosition, StorageError};
 use std::fs::File;
@@ -141,7 +141,7 @@ pub(super) fn export_rusd(member: &Path, scratch: &Path) -> Result<Database, Ins
 /// Opens a stopped member's store read-only.
 pub(super) fn open_rusd(member: &Path) -> Result<OpenedStore, StorageError> {
     let id = identity::load(member).ok().flatten().map(|stored| stored.member_id);
-    raft::inspect(member, id, super::import::MEMORY_BYTES)
+    raft::inspect(member, id, rusd_snapshot::import::MEMORY_BYTES)
 }
 
 fn inspect_rusd(member: &Path, depth: Option<usize>) -> Result<Inspected, InspectError> {

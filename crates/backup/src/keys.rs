@@ -2,11 +2,11 @@
 //! order, so it is read twice: first to locate each key's last change, then key by key. Only the
 //! keys, not the values, are held in memory.
 
-use super::contents::{self, ContentsError};
 use super::file_type::check_file_type;
 use super::inspect::{DataSource, InspectError, locate, open_rusd, to_apply};
 use rusd_etcdfiles::bolt::check_digest;
 use rusd_etcdfiles::bolt::read::{Database, Lock, ReadError};
+use rusd_snapshot::contents::{self, ContentsError};
 use rusd_storage::command::Range;
 use rusd_storage::mvcc::{self, in_range};
 use rusd_storage::raft::OpenedStore;

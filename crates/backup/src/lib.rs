@@ -1,25 +1,11 @@
-//! Backup, restore and migration in etcd's file formats: exports a member's state as a snapshot
-//! file, and imports it from a snapshot file or an etcd data dir.
-//!
-//! ```text
-//! out:  storage::transfer::Moment -> export (two passes over history)
-//!       -> etcdfiles::bolt::write -> a client
-//!       a stopped member -> the same with etcdfiles::wal (to_etcd) -> an etcd data dir
-//! in:   a snapshot file -> etcdfiles::bolt::read -> contents -> import
-//!       -> storage::raft::Import -> a member's data dir
-//!       an etcd data dir -> the same with etcdfiles::wal (takeover) -> the same member
-//! ```
+//! Backup and restore: scheduled snapshot files, the archive in object storage (`continuous`), and
+//! the offline tools that read a backup or make a data dir from it.
 
 pub mod backup_dir;
-mod buckets;
-mod contents;
 pub mod continuous;
-pub mod export;
 mod file_type;
-mod fingerprint;
 pub mod hash;
 pub mod high_water;
-mod import;
 pub mod in_place;
 pub mod inspect;
 pub mod keys;
@@ -29,5 +15,10 @@ pub mod restore;
 pub mod rewrite;
 mod source;
 pub mod status;
-pub mod takeover;
-pub mod to_etcd;
+
+// Paths below `rusd::backup` that released programs may use.
+#[doc(hidden)]
+pub use {
+    rusd_migration::{takeover, to_etcd},
+    rusd_snapshot::export,
+};

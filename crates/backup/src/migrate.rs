@@ -3,12 +3,12 @@
 //! From 3.5 to 3.7 there is one difference: since 3.6 the database records its storage version.
 //! These versions understand all of each other's log entries, so the WAL is unchanged.
 
-use super::contents::ContentsError;
 use super::rewrite::{LockTimeout, RewriteError, lock, rewrite};
 use rusd_etcdfiles::bolt::read::{Database, ReadError};
 use rusd_etcdfiles::schema;
 use rusd_etcdfiles::wal::{Log, WalError};
 use rusd_identity as identity;
+use rusd_snapshot::contents::ContentsError;
 use std::path::Path;
 
 /// A major and a minor version.

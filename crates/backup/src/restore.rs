@@ -10,18 +10,18 @@
 //! knows the revision was already used can only fail. Terms may differ between members, so each
 //! host raises its own.
 
-use super::contents::ContentsError;
 use super::file_type::{InvalidBackup, check_file_type};
 use super::high_water::{HighWater, RestoreRecord};
-use super::import::{self, AddError, NullSink};
 use super::inspect::{self, InspectError};
 use super::members::MembersError;
 use super::source::{RecoveredSource, Source};
-use super::takeover::TakeOverError;
 use rusd_etcdfiles::bolt::check_digest;
 use rusd_etcdfiles::bolt::read::{Database, Lock, ReadError};
 use rusd_identity::bootstrap::{BootstrapError, InitialClusterFlags};
 use rusd_identity::{self as identity, IdentityError, InitialMember, StoredIdentity};
+use rusd_migration::takeover::TakeOverError;
+use rusd_snapshot::contents::ContentsError;
+use rusd_snapshot::import::{self, AddError, NullSink};
 use rusd_storage::command::MemberRecord;
 use rusd_storage::command::state::Image;
 use rusd_storage::raft::{Import, ImportEnd};

@@ -3,12 +3,12 @@
 //!
 //! The new file replaces the old one by an atomic rename, so a crash leaves one of them intact.
 
-use super::import::{self, NullSink};
 use bytes::Bytes;
 use rusd_etcdfiles::bolt::read::{Database, Lock, ReadError};
 use rusd_etcdfiles::bolt::write::{Plan, WriteError, Writer};
 use rusd_etcdfiles::schema;
 use rusd_identity as identity;
+use rusd_snapshot::import::{self, NullSink};
 use rusd_storage::engine::sync_directory;
 use rusd_storage::{StorageError, raft};
 use std::fs::{File, OpenOptions};

@@ -1,10 +1,10 @@
 //! What a restore reads: a snapshot file, or a point that was recovered from a continuous backup.
 
-use super::contents::{self, Contents, ContentsError};
 use super::continuous::recover::Recovered;
-use super::fingerprint;
-use super::import::{self, AddError};
 use rusd_etcdfiles::bolt::read::Database;
+use rusd_snapshot::contents::{self, Contents, ContentsError};
+use rusd_snapshot::fingerprint;
+use rusd_snapshot::import::{self, AddError};
 use rusd_storage::Record;
 use rusd_storage::cluster::Origin;
 use rusd_storage::command::state::Image;

@@ -1,8 +1,8 @@
 //! Database statistics: the fields of `etcdutl snapshot status`, and space usage by key prefix.
 
-use super::contents::{self, ContentsError};
-use super::export::{Element, Export, ExportError};
 use rusd_etcdfiles::bolt::read::Database;
+use rusd_snapshot::contents::{self, ContentsError};
+use rusd_snapshot::export::{Element, Export, ExportError};
 use rusd_storage::Record;
 use rusd_storage::mvcc::etcd_encoding;
 use rusd_storage::transfer::PinnedState;

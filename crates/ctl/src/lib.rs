@@ -1,4 +1,4 @@
-//! The command line clients built into rusd: `etcdctl`, `etcdutl`, and rusd's own cluster commands.
+//! The command line clients built into rusd: `etcdctl` and `etcdutl`.
 //! They work with rusd and with etcd.
 //!
 //! Arguments, flags, `ETCDCTL_*` variables, output formats, error messages and exit codes match
@@ -21,12 +21,6 @@
 //! | `check` | `commands/check.rs` |
 //! | `help`, `options`, `version`, `completion` | `commands/about.rs` |
 //! | `etcdutl` | `utl/` |
-//! | `rusd status` | `status/` |
-//! | `rusd top` | `top/` |
-//! | `rusd limit` | `limits/` |
-//! | `rusd history`, `rusd diff`, `rusd undo`, `rusd snapshot get` | `undo/` |
-//! | `rusd add`, `rusd replace` | `members/` |
-//! | `rusd to-etcd` | `to_etcd.rs` |
 //!
 //! ```text
 //! args: arguments -> a command of tree.rs, its flags -> commands: the implementations
@@ -34,23 +28,25 @@
 //!                                                       print: responses in five formats
 //! ```
 
-pub mod admin;
-mod args;
-mod client;
-mod commands;
-mod exit;
-pub mod limits;
-mod log;
-pub mod members;
 pub mod native;
-mod print;
-mod settings;
-pub mod status;
-pub mod to_etcd;
-pub mod top;
 mod tree;
-pub mod undo;
 pub mod utl;
+
+// Shared with `rusd-ops`.
+#[doc(hidden)]
+pub mod args;
+#[doc(hidden)]
+pub mod client;
+#[doc(hidden)]
+pub mod commands;
+#[doc(hidden)]
+pub mod exit;
+#[doc(hidden)]
+pub mod log;
+#[doc(hidden)]
+pub mod print;
+#[doc(hidden)]
+pub mod settings;
 
 use args::{Arg, Command, CommandPath, Flags};
 pub use client::HttpResponse;
@@ -69,14 +65,17 @@ type Run = fn(Invocation) -> LocalBoxFuture<'static, Outcome>;
 
 /// One invocation of a command: its flags, arguments and environment.
 #[derive(Clone, Debug)]
-struct Invocation {
-    path: CommandPath,
-    flags: Flags,
+pub struct Invocation {
+    /// The command and those above it.
+    pub path: CommandPath,
+    /// Its own and its inherited flags.
+    pub flags: Flags,
     /// The positional arguments.
-    args: Vec<Arg>,
+    pub args: Vec<Arg>,
     /// All arguments after the binary name, unparsed.
-    raw_args: Vec<Arg>,
-    environment: Vec<(Arg, Arg)>,
+    pub raw_args: Vec<Arg>,
+    /// The environment variables, as names and values.
+    pub environment: Vec<(Arg, Arg)>,
 }
 
 /// Returns etcdctl's arguments if the binary was invoked as `etcdctl` (through a link) or as `rusd

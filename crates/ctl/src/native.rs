@@ -1,4 +1,4 @@
-//! rusd's own commands, which etcdctl lacks. They accept etcdctl's syntax, global flags and
+//! The parser for the commands of `rusd-ops`. They accept etcdctl's syntax, global flags and
 //! variables. Each is declared once, as a [`Command`] beside its code, and parsed here. The binary
 //! derives its help, completion and reference from that declaration.
 
@@ -15,13 +15,12 @@ use std::os::unix::ffi::OsStringExt;
 use std::process::ExitCode;
 
 /// Exit code for a usage error, as in rusd's other commands.
-pub(crate) const USAGE_ERROR: u8 = 2;
+pub const USAGE_ERROR: u8 = 2;
 /// Minimum Jaro similarity between an unknown flag and the one that is suggested.
 const MIN_SIMILARITY: f64 = 0.8;
 
 /// The root command above them.
-pub(crate) static PROGRAM: Command =
-    Command { usage: RUSD, persistent_flags: GLOBAL, ..DEFAULT_COMMAND };
+pub static PROGRAM: Command = Command { usage: RUSD, persistent_flags: GLOBAL, ..DEFAULT_COMMAND };
 
 /// A command with its handler.
 pub struct NativeCommand {
@@ -31,7 +30,8 @@ pub struct NativeCommand {
 }
 
 impl NativeCommand {
-    pub(crate) fn new(
+    /// `handler` runs once the flags are parsed.
+    pub fn new(
         declaration: &'static Command,
         handler: impl FnOnce(Invocation) -> LocalBoxFuture<'static, Outcome> + 'static,
     ) -> Self {

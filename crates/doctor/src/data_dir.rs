@@ -3,8 +3,8 @@
 
 use super::target::{Target, check_markers};
 use super::{Finding, mounts, shell_quote};
-use rusd_backup::to_etcd;
 use rusd_identity::IdentityError;
+use rusd_migration::to_etcd;
 use rusd_sys::{Mount, effective_user, processes, system};
 use std::fs;
 use std::os::unix::fs::MetadataExt;

@@ -2,7 +2,8 @@
 
 use super::target::Target;
 use super::{Check, Finding, probe, running};
-use rusd_ctl::{HttpResponse, status};
+use rusd_ctl::HttpResponse;
+use rusd_ops::status;
 use rusd_transport::Dialer;
 use rusd_transport::tls::{Connector, Settings};
 use std::sync::Arc;

@@ -6,9 +6,9 @@
 
 use super::target::member_dir;
 use rusd_config::{Config, Flags};
-use rusd_ctl::status::LocalConnection;
 use rusd_gocompat::shell_quote;
 use rusd_identity as identity;
+use rusd_ops::status::LocalConnection;
 use rusd_sys::processes::{self, Process};
 use rusd_transport::tls::{Certificate, Subject};
 use std::collections::BTreeMap;

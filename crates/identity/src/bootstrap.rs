@@ -7,7 +7,7 @@
 //! | empty | new | has this id already started? | reject if so, else identity from the flags |
 //! | empty | new | was a member with our URLs added? | identity from that cluster |
 //! | empty | existing | for the member list | identity of the member with our URLs |
-//! | holds an etcd database | | no | it was taken over before this (`backup::takeover`) |
+//! | holds an etcd database | | no | it was taken over before this (`migration::takeover`) |
 //! | holds only an etcd WAL | | no | reject, change nothing |
 //!
 //! With the state `new` all peers are queried. The flags may also name a discovery service that

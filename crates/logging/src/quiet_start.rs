@@ -7,8 +7,8 @@ use super::line::Line;
 
 /// Several times as many as an ordinary startup logs.
 const MAX_HELD_LINES: usize = 100;
-/// At startup, this crate logs only migrations and restores.
-const MIGRATION_TARGET: &str = "rusd_backup";
+/// At startup, these crates log only migrations and restores.
+const MIGRATION_TARGETS: [&str; 3] = ["rusd_backup", "rusd_migration", "rusd_snapshot"];
 
 /// The lines that are held back, while a quiet start lasts.
 #[derive(Default)]
@@ -25,7 +25,8 @@ impl QuietStart {
             return vec![line];
         };
         held.push(line);
-        let is_ordinary = held.len() < MAX_HELD_LINES && !target.starts_with(MIGRATION_TARGET);
+        let is_ordinary = held.len() < MAX_HELD_LINES
+            && !MIGRATION_TARGETS.iter().any(|name| target.starts_with(name));
         if is_ordinary { Vec::new() } else { self.end() }
     }
 
@@ -47,6 +48,6 @@ fn only_the_info_lines_of_an_ordinary_start_are_held() {
     };
     let info = ("info", "rusd::boot");
     assert_eq!(written(&[info, ("warn", ""), ("fatal", ""), info]), 2);
-    assert_eq!(written(&[info, ("info", "rusd_backup::takeover"), info]), 3);
+    assert_eq!(written(&[info, ("info", "rusd_migration::takeover"), info]), 3);
     assert_eq!(written(&[info; MAX_HELD_LINES]), MAX_HELD_LINES);
 }

@@ -1,14 +1,15 @@
 //! Blocking operations on a cluster, for commands in which they are one step: `rusd join`, `keep`,
 //! `bundle`, `send-snapshot` and `stage-restore`. They never prompt, and leave stdout alone.
 
-use crate::args::{Arg, Command, CommandPath, DEFAULT_COMMAND};
-use crate::client::{Client, Deadline, RpcError, method, quiet_client};
-use crate::commands::{endpoint, snapshot};
-use crate::exit::Exit;
-use crate::pb::{Member, MemberAddRequest, MemberRemoveRequest};
-use crate::settings::variable;
+use crate::members;
 use crate::status::{Inspector, PROBE_TIMEOUT, inspect_cluster};
-use crate::{Invocation, log, members, native, tree};
+use rusd_client::pb::{Member, MemberAddRequest, MemberRemoveRequest};
+use rusd_ctl::args::{Arg, Command, CommandPath, DEFAULT_COMMAND};
+use rusd_ctl::client::{Client, Deadline, RpcError, method, quiet_client};
+use rusd_ctl::commands::{endpoint, snapshot};
+use rusd_ctl::exit::Exit;
+use rusd_ctl::settings::variable;
+use rusd_ctl::{Invocation, log, native};
 use rusd_gocompat::escape_unprintable;
 use std::collections::BTreeMap;
 use std::os::unix::ffi::{OsStrExt, OsStringExt};
@@ -60,7 +61,8 @@ pub struct ObservedSettings {
 impl Admin {
     /// Uses this process's variables, except those for etcdctl's output.
     pub fn from_environment() -> Self {
-        let flags = tree::GLOBAL.iter().filter(|flag| !matches!(flag.name, "debug" | "write-out"));
+        let flags =
+            native::GLOBAL.iter().filter(|flag| !matches!(flag.name, "debug" | "write-out"));
         let known: Vec<Arg> = flags.map(|flag| variable(flag.name).into_bytes()).collect();
         let mut environment: BTreeMap<Arg, Arg> = std::env::vars_os()
             .map(|(name, value)| (name.into_vec(), value.into_vec()))

@@ -1,19 +1,19 @@
 //! `rusd to-etcd`: its command line, and `--check` of a running cluster. The binary supplies what
 //! needs a member's files or process.
 
-use crate::Invocation;
-use crate::args::{Command, DEFAULT_COMMAND, Flag, FlagKind, text};
-use crate::client::{Client, Deadline, RpcError, method};
-use crate::exit::{Exit, FAILED, Outcome, fail};
-use crate::native::{NativeCommand, USAGE_ERROR};
-use crate::pb::limits::{ListRequest, ListResponse};
-use crate::pb::{HashKvRequest, HashKvResponse, SnapshotRequest, SnapshotResponse};
-use crate::print::stdout;
 use crate::status::local::is_given;
 use crate::status::{
     Cluster, Inspector, LocalConnection, Member, PROBE_TIMEOUT, Role, inspect_cluster,
 };
 use futures::future::{join_all, try_join_all};
+use rusd_client::pb::limits::{ListRequest, ListResponse};
+use rusd_client::pb::{HashKvRequest, HashKvResponse, SnapshotRequest, SnapshotResponse};
+use rusd_ctl::Invocation;
+use rusd_ctl::args::{Command, DEFAULT_COMMAND, Flag, FlagKind, text};
+use rusd_ctl::client::{Client, Deadline, RpcError, method};
+use rusd_ctl::exit::{Exit, FAILED, Outcome, fail};
+use rusd_ctl::native::{NativeCommand, USAGE_ERROR};
+use rusd_ctl::print::stdout;
 use rusd_gocompat::escape_unprintable;
 use rusd_health::EtcdQuota;
 use std::collections::BTreeSet;

@@ -160,7 +160,8 @@ fn stored_role(role: &Role) -> authpb::Role {
 }
 
 /// Converts a permission to etcd's. The type numbers are the same.
-pub(super) fn stored_permission(given: &Permission) -> authpb::Permission {
+/// Converts a permission to its form in the bucket of roles.
+pub fn stored_permission(given: &Permission) -> authpb::Permission {
     authpb::Permission {
         perm_type: given.kind,
         key: given.key.clone(),

@@ -12,12 +12,12 @@ pub mod peers;
 pub mod source;
 
 use super::TlsSetup;
-use crate::access::Tokens;
-use crate::backup::continuous::Archive;
-use crate::backup::takeover::{LogError, TakeOver, TakeOverError};
-use crate::config::Config;
+use rusd_backup::continuous::Archive;
 use rusd_client::{NoEndpoints, RpcError};
+use rusd_config::Config;
 use rusd_etcdfiles::bolt::read::{Database, ReadError};
+use rusd_migration::takeover::{LogError, TakeOver, TakeOverError};
+use rusd_server::access::Tokens;
 use source::SnapshotSource;
 use std::error::Error;
 use std::path::PathBuf;
@@ -97,7 +97,7 @@ pub fn check_takeover(config: &Config, passed: &dyn Fn(&str)) -> Result<(), Box<
     if !place.holds_etcd() {
         return Err(CheckError::NoEtcd(config.data_dir.clone()).into());
     }
-    crate::identity::canary::check_directory(config)?;
+    rusd_identity::canary::check_directory(config)?;
     let dialer = TlsSetup::new(config)?.dialer;
     Tokens::new(&config.auth_token, config.auth_token_ttl)?;
     if let Some(backup) = &config.backups.continuous {

@@ -2,12 +2,12 @@
 //! quorum, and which rusd will use too.
 
 use super::{CheckError, http2};
-use crate::backup::takeover::Survey;
-use crate::config::Config;
-use crate::identity::InitialMember;
-use crate::identity::remote::{self, RemoteCluster};
-use crate::server::verdict::etcd::{self, PageError};
 use futures::future::join_all;
+use rusd_config::Config;
+use rusd_identity::InitialMember;
+use rusd_identity::remote::{self, RemoteCluster};
+use rusd_migration::takeover::Survey;
+use rusd_server::verdict::etcd::{self, PageError};
 use rusd_transport::Dialer;
 use serde_json::Value;
 use std::time::Duration;

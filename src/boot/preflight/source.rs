@@ -1,14 +1,14 @@
 //! Snapshots of the etcd that runs on this member's data dir.
 
 use super::CheckError;
-use crate::backup::takeover::TakeOver;
-use crate::config::{Config, Login, SideTls};
 use rusd_client::{
     COMPACTED, Client, ClientInner, EndpointConnector, NoEndpoints, Options, Responses, User,
     WhenDown, method, pb, urls_of,
 };
+use rusd_config::{Config, Login, SideTls};
 use rusd_etcdfiles::bolt::check_file_digest;
 use rusd_etcdfiles::bolt::read::{Database, Lock};
+use rusd_migration::takeover::TakeOver;
 use rusd_transport::Dialer;
 use rusd_transport::tls::{Allowed, Connector, Settings};
 use std::io::{Seek, Write};

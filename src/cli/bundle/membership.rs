@@ -3,9 +3,9 @@
 
 use super::env_file::EnvFile;
 use super::host::{PEER_URLS, is_plain_name};
-use crate::config::{Config, Flags};
 use rusd_client::pb::Member;
-use rusd_ctl::admin::{Admin, AdminError};
+use rusd_config::{Config, Flags};
+use rusd_ops::admin::{Admin, AdminError};
 
 /// Why the membership was not changed.
 #[derive(Debug, thiserror::Error)]

@@ -17,11 +17,11 @@ mod membership;
 
 use super::certs::{self, CertsError, MEMBER_PREFIX};
 use super::{EXIT_FAILURE, EXIT_USAGE, print, print_stderr};
-use crate::config::Flags;
 use clap::{Arg, ArgMatches, Command, value_parser};
 use env_file::{EnvFile, UnterminatedValue};
 use host::{Host, is_plain_name};
 use membership::{MembershipError, RunningCluster};
+use rusd_config::Flags;
 use rusd_transport::tls::{Certificate, Subject};
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};

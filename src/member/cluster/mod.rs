@@ -3,10 +3,10 @@
 mod ports;
 
 use super::{Error, ErrorKind, Member, MemberBuilder};
-use crate::config::memory_limit;
 use futures::StreamExt;
 use futures::future::{join_all, try_join_all};
 use futures::stream::FuturesUnordered;
+use rusd_config::memory_limit;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 use tempfile::TempDir;

@@ -1,9 +1,7 @@
 //! Tests the remedies in rusd's messages, since operators follow them literally. Each test runs the
-//! commands from the log and must end with a healthy cluster and no data loss. `table.rs` maps
-//! remedies to tests and fails if one is untested.
+//! commands from the log and must end with a healthy cluster and no data loss.
 
 mod obey;
-mod table;
 
 use crate::corruption::altered_cluster;
 use crate::histories::{

@@ -4,12 +4,12 @@
 use super::names::Object;
 use super::segment::upload_failed;
 use super::{Archive, ArchiveError};
-use crate::contents;
-use crate::export::{Export, ExportError, Exportable};
 use prost::Message;
 use rusd_etcdfiles::bolt::write::WriteError;
 use rusd_etcdfiles::bolt::{DigestWriter, scan};
 use rusd_etcdfiles::schema;
+use rusd_snapshot::contents;
+use rusd_snapshot::export::{Export, ExportError, Exportable};
 use rusd_storage::Record;
 use rusd_storage::command::state::Image;
 

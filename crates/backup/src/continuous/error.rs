@@ -1,9 +1,9 @@
 //! The errors of continuous backup. One about an object names it.
 
-use crate::contents::ContentsError;
-use crate::export::ExportError;
 use rusd_config::text::os_error_text;
 use rusd_etcdfiles::bolt::read::ReadError;
+use rusd_snapshot::contents::ContentsError;
+use rusd_snapshot::export::ExportError;
 use rusd_storage::StorageError;
 use std::io;
 use std::path::PathBuf;

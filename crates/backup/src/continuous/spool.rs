@@ -2,9 +2,9 @@
 //! file is no larger than that.
 
 use super::segment::StoredRecord;
-use crate::import::placeholder_record;
 use bytes::Bytes;
 use prost::Message;
+use rusd_snapshot::import::placeholder_record;
 use rusd_storage::Record;
 use rusd_storage::compression::{compress, decompress};
 use std::fs::File;

@@ -8,7 +8,7 @@ use super::names::{Kind, Object};
 use super::replay::{Point, Replay, Replayed, restorable};
 use super::segment::upload_failed;
 use super::{Archive, ArchiveError};
-use crate::import::{self, NullSink};
+use rusd_snapshot::import::{self, NullSink};
 use rusd_storage::command::state::Image;
 use rusd_storage::raft::{Import, ImportEnd};
 use rusd_storage::transfer::PinnedState;

@@ -23,7 +23,8 @@ pub struct Command {
     pub persistent_flags: &'static [Flag],
     /// The commands below it.
     pub subcommands: &'static [Command],
-    pub(crate) run: Option<Run>,
+    /// The handler, for the commands of etcdctl and etcdutl.
+    pub run: Option<Run>,
 }
 
 /// The command that lists the global flags, so that other help texts can omit them.

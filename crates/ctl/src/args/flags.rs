@@ -36,7 +36,7 @@ pub struct Flag {
 }
 
 impl Flag {
-    pub(crate) const fn new(
+    pub const fn new(
         name: &'static str,
         kind: FlagKind,
         default: &'static str,
@@ -45,15 +45,15 @@ impl Flag {
         Self { name, shorthand: None, kind, default, help, choices: &[] }
     }
 
-    pub(crate) const fn bool(name: &'static str, help: &'static str) -> Self {
+    pub const fn bool(name: &'static str, help: &'static str) -> Self {
         Self::new(name, FlagKind::Bool, "false", help)
     }
 
-    pub(crate) const fn short(self, shorthand: char) -> Self {
+    pub const fn short(self, shorthand: char) -> Self {
         Self { shorthand: Some(shorthand), ..self }
     }
 
-    pub(crate) const fn choices(self, choices: &'static [&'static str]) -> Self {
+    pub const fn choices(self, choices: &'static [&'static str]) -> Self {
         Self { choices, ..self }
     }
 

@@ -1,21 +1,21 @@
 //! The implementations of etcdctl's commands. `tree.rs` declares their names and flags.
 
-pub mod about;
-pub mod auth;
-pub mod check;
-pub mod cluster;
-pub mod elect;
+pub(crate) mod about;
+pub(crate) mod auth;
+pub(crate) mod check;
+pub(crate) mod cluster;
+pub(crate) mod elect;
 pub mod endpoint;
-pub mod keys;
-pub mod lease;
-pub mod lock;
+pub(crate) mod keys;
+pub(crate) mod lease;
+pub(crate) mod lock;
 pub mod member;
-pub mod mirror;
-pub mod role;
+pub(crate) mod mirror;
+pub(crate) mod role;
 pub mod snapshot;
 mod stop;
-pub mod txn;
-pub mod watch;
+pub(crate) mod txn;
+pub(crate) mod watch;
 
 use crate::Invocation;
 use crate::args::{Arg, text};

@@ -78,9 +78,12 @@ impl OutputBuffer {
         stdout(&self.0);
     }
 
-    #[cfg(test)]
     pub fn into_bytes(self) -> Vec<u8> {
         self.0
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.0.is_empty()
     }
 
     pub fn len(&self) -> usize {

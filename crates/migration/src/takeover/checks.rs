@@ -2,10 +2,11 @@
 
 use super::prior::Projection;
 use super::{TakeOver, TakeOverError, aside, database, failed, newest, tail};
-use crate::{contents, to_etcd};
+use crate::to_etcd;
 use rusd_etcdfiles::bolt::read::Database;
 use rusd_etcdfiles::wal::{self, Log};
 use rusd_identity::{self as identity, StoredIdentity};
+use rusd_snapshot::contents;
 use rusd_storage::engine::Space;
 use std::fs::{self, File};
 use std::os::unix::fs::MetadataExt;

@@ -2,10 +2,10 @@
 //! database, and no WAL. Startup then proceeds as with an empty data dir.
 
 use super::TakeOverError;
-use crate::contents::{self, ContentsError};
 use rusd_etcdfiles::bolt::read::{Database, Lock, ReadError};
 use rusd_etcdfiles::schema;
 use rusd_etcdfiles::wal;
+use rusd_snapshot::contents::{self, ContentsError};
 use std::path::Path;
 
 /// Removes such a directory. Anything that might hold data is kept.

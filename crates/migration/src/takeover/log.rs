@@ -1,9 +1,9 @@
 //! Relates etcd's WAL to its database: the applied position, and the members there.
 
 use super::requests::RequestError;
-use crate::contents::Contents;
 use prost::Message;
 use rusd_etcdfiles::wal::{ConfChange, ConfChangeKind, EntryKind, Log, WalError};
+use rusd_snapshot::contents::Contents;
 use rusd_storage::LogPosition;
 use rusd_storage::command::MemberRecord;
 use std::collections::{BTreeMap, BTreeSet};

@@ -2,9 +2,9 @@
 //! has the same checks, except for the limit on learners, which is a flag of each etcd member.
 
 use super::prior::PriorState;
-use crate::contents::MemberJson;
 use crate::takeover::requests::RequestError;
 use rusd_etcdfiles::wal::{ConfChange, ConfChangeKind};
+use rusd_snapshot::contents::MemberJson;
 use rusd_storage::command::change_member::Change;
 use rusd_storage::command::proposal::Command;
 use rusd_storage::command::{ChangeMember, MemberRecord, PublishMember};

@@ -1,10 +1,10 @@
 //! The state before an entry, as far as its translation depends on it. A canary has its store. A
 //! takeover must not apply uncommitted entries, so it follows them in a [`Projection`].
 
-use crate::contents::{self, ContentsError};
 use bytes::Bytes;
 use rusd_config::names::major_minor;
 use rusd_etcdfiles::bolt::read::Database;
+use rusd_snapshot::contents::{self, ContentsError};
 use rusd_storage::alarm::Alarms;
 use rusd_storage::apply::State;
 use rusd_storage::auth::{Auth, AuthView, Permissions};

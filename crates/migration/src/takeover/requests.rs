@@ -4,13 +4,13 @@
 //! An entry is a wrapper message with one request, whose field number gives its kind. Before 3.6,
 //! members logged their names and the cluster version as v2 API requests, some without the wrapper.
 
-use crate::contents::MemberJson;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use bytes::{Buf, Bytes};
 use prost::encoding::decode_varint;
 use prost::{DecodeError, Message};
 use rusd_api::{self as pb, ValidationError, etcdserverpb as etcd};
+use rusd_snapshot::contents::MemberJson;
 use rusd_storage::command::lease_checkpoint::Item;
 use rusd_storage::command::proposal::Command;
 use rusd_storage::command::{

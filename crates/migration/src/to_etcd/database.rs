@@ -6,12 +6,12 @@
 use super::directory::create;
 use super::error::{ToEtcdError, failed};
 use super::{Source, ToEtcd};
-use crate::buckets;
-use crate::contents::{self, ContentsError};
-use crate::export::{ExportError, Exportable};
 use rusd_etcdfiles::bolt::read::{Database, Lock};
 use rusd_etcdfiles::bolt::write::{WriteError, Writer, write_unplanned};
 use rusd_etcdfiles::schema;
+use rusd_snapshot::buckets;
+use rusd_snapshot::contents::{self, ContentsError};
+use rusd_snapshot::export::{ExportError, Exportable};
 use rusd_storage::mvcc::etcd_encoding;
 use rusd_storage::progress::ProgressTracker;
 use rusd_storage::transfer::PinnedState;

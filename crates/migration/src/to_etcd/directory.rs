@@ -12,12 +12,12 @@
 
 use super::error::{StartRefusal, ToEtcdError, failed};
 use super::layout;
-use crate::contents;
 use rusd_etcdfiles::bolt::read::{Database, Lock, ReadError};
 use rusd_etcdfiles::wal::write::{FIRST_SEGMENT, SEGMENT_BYTES};
 use rusd_etcdfiles::wal::{self, Log, Owner, WalError};
 use rusd_gocompat::shell_quote;
 use rusd_identity as identity;
+use rusd_snapshot::contents;
 use rusd_storage::engine::{free_bytes, sync_directory};
 use serde::{Deserialize, Serialize};
 use std::fs::{self, DirBuilder, File, Metadata, TryLockError};

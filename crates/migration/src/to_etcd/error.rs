@@ -1,10 +1,10 @@
 //! Why a conversion is refused or fails. Each refusal names a way out.
 
-use crate::contents::ContentsError;
-use crate::export::ExportError;
 use rusd_config::text::os_error_text;
 use rusd_etcdfiles::wal::WalError;
 use rusd_identity::IdentityError;
+use rusd_snapshot::contents::ContentsError;
+use rusd_snapshot::export::ExportError;
 use rusd_storage::StorageError;
 use std::io;
 use std::path::{Path, PathBuf};

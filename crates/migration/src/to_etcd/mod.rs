@@ -26,13 +26,13 @@ mod wal_dir;
 pub use directory::check_start;
 pub use error::{Obstacle, StartRefusal, ToEtcdError};
 
-use crate::buckets;
-use crate::export::Export;
 use directory::{DataDir, Receipt};
 use numbering::Numbering;
 use rusd_config::names::major_minor;
 use rusd_etcdfiles::wal::{HardState, Owner};
 use rusd_identity::{self as identity, bootstrap, fenced};
+use rusd_snapshot::buckets;
+use rusd_snapshot::export::Export;
 use rusd_storage::cluster::IMPORTS_BEGIN;
 use rusd_storage::command::AlarmType;
 use rusd_storage::command::state::Image;

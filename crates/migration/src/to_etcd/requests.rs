@@ -11,7 +11,6 @@
 //! | a lease's expiry | its revocation |
 //! | of any user | of root |
 
-use crate::buckets::stored_permission;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use prost::Message;
@@ -20,6 +19,7 @@ use rusd_api::authpb::UserAddOptions;
 use rusd_api::etcdserverpb as etcd;
 use rusd_api::etcdserverpb::alarm_request::AlarmAction;
 use rusd_api::etcdserverpb::request_op::Request;
+use rusd_snapshot::buckets::stored_permission;
 use rusd_storage::auth::{AuthView, ROOT};
 use rusd_storage::command::operation::Operation;
 use rusd_storage::command::proposal::Command;

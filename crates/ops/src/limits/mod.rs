@@ -4,13 +4,15 @@
 mod show;
 mod values;
 
-use crate::Invocation;
-use crate::args::{Arg, Command, DEFAULT_COMMAND, Flag, FlagKind};
-use crate::client::{RpcError, method, quiet_client};
-use crate::exit::{Exit, FAILED, Outcome, fail};
-use crate::native::{NativeCommand, USAGE_ERROR};
-use crate::pb::limits::{Kind, Limit, RemoveRequest, RemoveResponse, SetRequest, SetResponse};
-use crate::print::OutputBuffer;
+use rusd_client::pb::limits::{
+    Kind, Limit, RemoveRequest, RemoveResponse, SetRequest, SetResponse,
+};
+use rusd_ctl::Invocation;
+use rusd_ctl::args::{Arg, Command, DEFAULT_COMMAND, Flag, FlagKind};
+use rusd_ctl::client::{RpcError, method, quiet_client};
+use rusd_ctl::exit::{Exit, FAILED, Outcome, fail};
+use rusd_ctl::native::{NativeCommand, USAGE_ERROR};
+use rusd_ctl::print::OutputBuffer;
 use rusd_gocompat::quote;
 use tonic::Code;
 
@@ -273,8 +275,8 @@ fn describe(failure: RpcError) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::args::CommandPath;
-    use crate::native::PROGRAM;
+    use rusd_ctl::args::CommandPath;
+    use rusd_ctl::native::PROGRAM;
 
     fn subject(args: &[&str]) -> Result<(Subject, String), String> {
         let path = CommandPath(vec![&PROGRAM, &SET]);

@@ -1,15 +1,15 @@
 //! `rusd limit list`: prints all limits and their current usage.
 
 use super::{apply_login, describe};
-use crate::Invocation;
-use crate::client::{member_client, method};
-use crate::commands::endpoint;
-use crate::exit::{FAILED, Outcome, fail};
-use crate::native::USAGE_ERROR;
-use crate::pb::limits::{Kind, Limit, ListRequest, ListResponse};
-use crate::print::{Format, OutputBuffer, iec_bytes, json, stderr_line, table};
-use crate::settings::Settings;
 use futures::future::join_all;
+use rusd_client::pb::limits::{Kind, Limit, ListRequest, ListResponse};
+use rusd_ctl::Invocation;
+use rusd_ctl::client::{member_client, method};
+use rusd_ctl::commands::endpoint;
+use rusd_ctl::exit::{FAILED, Outcome, fail};
+use rusd_ctl::native::USAGE_ERROR;
+use rusd_ctl::print::{Format, OutputBuffer, iec_bytes, json, stderr_line, table};
+use rusd_ctl::settings::Settings;
 use rusd_gocompat::{escape_unprintable, quote};
 use serde::Serialize;
 use std::collections::BTreeMap;
@@ -139,7 +139,7 @@ fn show(limits: Vec<Row>, format: Format) {
 
 #[test]
 fn rejections_are_summed_across_members() {
-    use crate::pb::limits::Use;
+    use rusd_client::pb::limits::Use;
     let reported = |used, refused| ListResponse {
         limits: vec![Use {
             limit: Some(Limit {

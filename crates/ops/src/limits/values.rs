@@ -1,7 +1,7 @@
 //! Parsers for human-readable sizes and rates.
 
-use crate::exit::{Outcome, fail};
-use crate::native::USAGE_ERROR;
+use rusd_ctl::exit::{Outcome, fail};
+use rusd_ctl::native::USAGE_ERROR;
 use rusd_gocompat::{parse_size, quote};
 
 /// Parses `1GiB`, `500MB`, `1.5Gi` or a number of bytes.

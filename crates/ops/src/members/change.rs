@@ -2,12 +2,12 @@
 //! although the change was applied, and a healthy cluster rejects changes for a few seconds after a
 //! disruption.
 
-use crate::client::{Client, RpcError, method};
-use crate::exit::{FAILED, Outcome, fail};
-use crate::pb::{
+use rusd_client::pb::{
     Member, MemberAddRequest, MemberAddResponse, MemberRemoveRequest, MemberRemoveResponse,
 };
-use crate::print::stderr_line;
+use rusd_ctl::client::{Client, RpcError, method};
+use rusd_ctl::exit::{FAILED, Outcome, fail};
+use rusd_ctl::print::stderr_line;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 use tonic::Code;

@@ -14,18 +14,18 @@ mod change;
 mod preflight;
 mod wait;
 
-use crate::Invocation;
-use crate::args::{Arg, Command, DEFAULT_COMMAND, Flag, FlagKind, text};
-use crate::client::{Client, quiet_client};
-use crate::commands::member::{peer_urls, settings};
-use crate::exit::{FAILED, Outcome, fail};
-use crate::native::{NativeCommand, USAGE_ERROR};
-use crate::print::{Format, OutputBuffer, stderr_escaped};
 use crate::status::{
     Cluster, ConnectionArgs, Inspector, Member, PROBE_TIMEOUT, connection_args, inspect_cluster,
 };
 use change::Added;
 use preflight::{MemberSpec, Preflight};
+use rusd_ctl::Invocation;
+use rusd_ctl::args::{Arg, Command, DEFAULT_COMMAND, Flag, FlagKind, text};
+use rusd_ctl::client::{Client, quiet_client};
+use rusd_ctl::commands::member::{peer_urls, settings};
+use rusd_ctl::exit::{FAILED, Outcome, fail};
+use rusd_ctl::native::{NativeCommand, USAGE_ERROR};
+use rusd_ctl::print::{Format, OutputBuffer, stderr_escaped};
 use rusd_gocompat::{escape_unprintable, quote, shell_quote};
 use std::time::Duration;
 use tokio::time::{Instant, sleep};

@@ -1,11 +1,11 @@
 //! Waits for a new member to start and catch up, promotes it if necessary, and reports progress.
 
 use super::POLL_INTERVAL;
-use crate::client::{Client, http_get, method};
-use crate::exit::{FAILED, Outcome, fail};
-use crate::pb::{Member, MemberPromoteRequest, MemberPromoteResponse};
-use crate::print::{stderr_escaped, stdout};
 use crate::status::Inspector;
+use rusd_client::pb::{Member, MemberPromoteRequest, MemberPromoteResponse};
+use rusd_ctl::client::{Client, http_get, method};
+use rusd_ctl::exit::{FAILED, Outcome, fail};
+use rusd_ctl::print::{stderr_escaped, stdout};
 use rusd_gocompat::escape_unprintable;
 use serde::Deserialize;
 use std::collections::HashMap;

@@ -4,12 +4,12 @@
 use super::foreign;
 use super::inspector::{Inspector, ProbeResult, Unreachable};
 use super::member::{self, Recheck};
-use crate::client::{Client, NOT_FOR_LEARNERS, method};
-use crate::exit::{NO_CONNECTION, Outcome, fail};
-use crate::pb::inspect::{ClientsRequest, ClientsResponse};
-use crate::pb::{self, HashKvRequest, HashKvResponse, StatusResponse};
 use futures::future::{self, join_all};
 use futures::stream::{FuturesUnordered, StreamExt};
+use rusd_client::pb::inspect::{ClientsRequest, ClientsResponse};
+use rusd_client::pb::{self, HashKvRequest, HashKvResponse, StatusResponse};
+use rusd_ctl::client::{Client, NOT_FOR_LEARNERS, method};
+use rusd_ctl::exit::{NO_CONNECTION, Outcome, fail};
 use rusd_health::{CERTIFICATE_WARN_SECS, Cluster, Role};
 use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout, timeout_at};

@@ -4,7 +4,7 @@
 //! with the default URLs all have the same ones, and `--force-new-cluster` keeps them.
 
 use super::inspector::ProbeResult;
-use crate::pb;
+use rusd_client::pb;
 use rusd_health::ForeignEndpoint;
 
 /// Finds the foreign endpoints among `probes`, which start with the cluster's members. `members` is

@@ -1,14 +1,14 @@
 //! Probes one member: connectivity, the Status RPC, `/metrics`, certificate expiry and clock
 //! offset.
 
-use crate::client::{
+use futures::future::{join, join_all, select_ok};
+use rusd_client::pb::StatusResponse;
+use rusd_ctl::client::{
     Client, EndpointConnector, HttpResponse, NO_RESPONSE, RpcError, connector, http_get,
     member_client,
 };
-use crate::exit::Outcome;
-use crate::pb::StatusResponse;
-use crate::settings::{Settings, TlsSettings};
-use futures::future::{join, join_all, select_ok};
+use rusd_ctl::exit::Outcome;
+use rusd_ctl::settings::{Settings, TlsSettings};
 use rusd_transport::{Stream, port_is_open};
 use std::io;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};

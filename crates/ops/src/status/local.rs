@@ -1,7 +1,7 @@
 //! Connects through the member that runs on this host, unless the operator names endpoints.
 
-use crate::Invocation;
-use crate::settings::variable;
+use rusd_ctl::Invocation;
+use rusd_ctl::settings::variable;
 
 /// How to reach the member on this host.
 #[derive(Clone, Debug, Default)]

@@ -1,8 +1,8 @@
 //! Derives a member's status from its responses to the probes.
 
 use super::inspector::{ProbeResult, Unreachable};
-use crate::client::NOT_FOR_LEARNERS;
-use crate::pb::{self, HashKvResponse, StatusResponse};
+use rusd_client::pb::{self, HashKvResponse, StatusResponse};
+use rusd_ctl::client::NOT_FOR_LEARNERS;
 use rusd_health::{Alarm, Hash, Member, Role};
 
 /// Member ID of an endpoint that is not in a member list.

@@ -20,14 +20,14 @@ mod show;
 #[cfg(test)]
 mod tests;
 
-use crate::Invocation;
-use crate::args::{Command, CommandPath, DEFAULT_COMMAND, text};
-use crate::exit::{Exit, FAILED, Outcome, fail};
-use crate::native::{NativeCommand, PROGRAM, USAGE_ERROR};
-use crate::print::{Format, json, stdout};
 pub(crate) use cluster::inspect_cluster;
 pub(crate) use inspector::Inspector;
 pub use local::LocalConnection;
+use rusd_ctl::Invocation;
+use rusd_ctl::args::{Command, CommandPath, DEFAULT_COMMAND, text};
+use rusd_ctl::exit::{Exit, FAILED, Outcome, fail};
+use rusd_ctl::native::{NativeCommand, PROGRAM, USAGE_ERROR};
+use rusd_ctl::print::{Format, json, stdout};
 use rusd_gocompat::shell_quote;
 use rusd_health::CheckContext;
 pub(crate) use rusd_health::{Cluster, ConnectionArgs, Member, Role};

@@ -1,7 +1,7 @@
 //! Text output: a table of members, then findings and suggested commands. Everything except
 //! commands fits in 80 columns.
 
-use crate::print::{OutputBuffer, iec_bytes};
+use rusd_ctl::print::{OutputBuffer, iec_bytes};
 use rusd_gocompat::escape_unprintable;
 use rusd_health::{Canary, Cluster, Finding, Member, Role, days};
 use rustix::termios::tcgetwinsize;

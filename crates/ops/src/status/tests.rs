@@ -1,4 +1,4 @@
-//! Unit tests of the health checks and the table, on fixtures. `crates/ctl/tests/status` tests real
+//! Unit tests of the health checks and the table, on fixtures. `crates/ops/tests/status` tests real
 //! clusters.
 
 use super::show;

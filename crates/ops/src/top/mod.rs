@@ -14,13 +14,13 @@ mod screen;
 mod table;
 mod view;
 
-use crate::Invocation;
-use crate::args::{Command, DEFAULT_COMMAND, Flag, FlagKind};
-use crate::exit::{Outcome, fail};
-use crate::native::{NativeCommand, USAGE_ERROR};
-use crate::print::{Format, OutputBuffer, json};
 use observer::Observer;
 use rates::{ClientOrder, PrefixOrder, Rates};
+use rusd_ctl::Invocation;
+use rusd_ctl::args::{Command, DEFAULT_COMMAND, Flag, FlagKind};
+use rusd_ctl::exit::{Outcome, fail};
+use rusd_ctl::native::{NativeCommand, USAGE_ERROR};
+use rusd_ctl::print::{Format, OutputBuffer, json};
 use rusd_gocompat::quote;
 use screen::{Key, Screen};
 use std::io::IsTerminal;
@@ -127,7 +127,7 @@ async fn once(
 
 /// Runs the interactive view until the user quits.
 async fn live(mut observer: Observer, mut view: View, interval: Duration) -> Outcome {
-    let (screen, mut keys) = Screen::open().or_else(|error| fail(crate::exit::FAILED, error))?;
+    let (screen, mut keys) = Screen::open().or_else(|error| fail(rusd_ctl::exit::FAILED, error))?;
     let mut before = None;
     loop {
         let (next, prefix) = (Instant::now() + interval, view.prefix().to_vec());

@@ -1,16 +1,16 @@
 //! Samples all members concurrently, each over its own persistent connection.
 
-use crate::client::{
+use futures::future::{join_all, join3};
+use rusd_client::pb::inspect::{
+    ClientsRequest, ClientsResponse, Prefix, PrefixesRequest, PrefixesResponse,
+};
+use rusd_client::pb::{Member, StatusResponse};
+use rusd_ctl::client::{
     Client, Deadline, HttpResponse, PERMISSION_DENIED, RpcError, http_get, member_client, method,
     quiet_client, unreachable,
 };
-use crate::exit::{FAILED, Outcome, fail};
-use crate::pb::inspect::{
-    ClientsRequest, ClientsResponse, Prefix, PrefixesRequest, PrefixesResponse,
-};
-use crate::pb::{Member, StatusResponse};
-use crate::settings::Settings;
-use futures::future::{join_all, join3};
+use rusd_ctl::exit::{FAILED, Outcome, fail};
+use rusd_ctl::settings::Settings;
 use std::collections::HashMap;
 use std::time::Duration;
 use tokio::time::{Instant, timeout};

@@ -3,9 +3,9 @@
 
 use super::observer::{MemberSample, Observation};
 use super::parse_choice;
-use crate::client::HttpResponse;
-use crate::exit::Outcome;
-use crate::pb::inspect::{self, ClientsResponse, PrefixesResponse};
+use rusd_client::pb::inspect::{self, ClientsResponse, PrefixesResponse};
+use rusd_ctl::client::HttpResponse;
+use rusd_ctl::exit::Outcome;
 use rusd_gocompat::quote;
 use serde::Serialize;
 use std::cmp::Reverse;

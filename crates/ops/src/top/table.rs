@@ -1,7 +1,7 @@
 //! Renders rows as text tables. Numbers are right-aligned; names, which may be long, come last.
 
 use super::rates::{ClientRow, MemberRow, PrefixRow, Rates, SlowRow};
-use crate::print::iec_bytes;
+use rusd_ctl::print::iec_bytes;
 use rusd_gocompat::escape_unprintable;
 
 /// Rows per table when there is no terminal height to fit.

@@ -3,7 +3,7 @@
 use super::rates::{ClientOrder, PrefixOrder, Rates};
 use super::screen::{Key, Line, Style};
 use super::table::{self, Table};
-use crate::print::iec_bytes;
+use rusd_ctl::print::iec_bytes;
 use rusd_gocompat::quote;
 
 /// The footer line.

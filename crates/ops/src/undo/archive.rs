@@ -3,9 +3,9 @@
 
 use super::backup::{Backup, BackupKey};
 use super::cli::KeyRange;
-use crate::args::Flags;
-use crate::exit::{FAILED, Outcome, fail};
-use crate::native::USAGE_ERROR;
+use rusd_ctl::args::Flags;
+use rusd_ctl::exit::{FAILED, Outcome, fail};
+use rusd_ctl::native::USAGE_ERROR;
 use std::error::Error;
 
 /// An error of the backup's reader.

@@ -1,12 +1,12 @@
 //! Streams the keys of a backup in the output formats of `etcdctl get`, without holding them all in
 //! memory.
 
-use crate::args::Flags;
-use crate::exit::{FAILED, Outcome, fail};
-use crate::native::USAGE_ERROR;
-use crate::pb::{KeyValue, RangeResponse, ResponseHeader};
-use crate::print::{Fields, Format, ObjectPrinter, OutputBuffer, PrintKv as _, Printer, json};
 use prost::Message;
+use rusd_client::pb::{KeyValue, RangeResponse, ResponseHeader};
+use rusd_ctl::args::Flags;
+use rusd_ctl::exit::{FAILED, Outcome, fail};
+use rusd_ctl::native::USAGE_ERROR;
+use rusd_ctl::print::{Fields, Format, ObjectPrinter, OutputBuffer, PrintKv as _, Printer, json};
 use std::error::Error;
 use std::path::PathBuf;
 

@@ -1,10 +1,10 @@
 //! Command definitions of `undo`, `history`, `diff` and `snapshot get`, and parsing of their key
 //! ranges.
 
-use crate::args::{Arg, Command, DEFAULT_COMMAND, Flag, FlagKind, Flags, text};
-use crate::client::prefix_end;
-use crate::exit::{Outcome, fail};
-use crate::native::USAGE_ERROR;
+use rusd_ctl::args::{Arg, Command, DEFAULT_COMMAND, Flag, FlagKind, Flags, text};
+use rusd_ctl::client::prefix_end;
+use rusd_ctl::exit::{Outcome, fail};
+use rusd_ctl::native::USAGE_ERROR;
 use rusd_gocompat::quote;
 
 /// The `range_end` that extends to the last key.
@@ -364,9 +364,9 @@ impl KeyRange {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::args::CommandPath;
-    use crate::exit::Exit;
-    use crate::native::PROGRAM;
+    use rusd_ctl::args::CommandPath;
+    use rusd_ctl::exit::Exit;
+    use rusd_ctl::native::PROGRAM;
 
     fn read(args: &[&str]) -> Result<(String, String, String), String> {
         let mut flags = CommandPath(vec![&PROGRAM, &UNDO]).flags();

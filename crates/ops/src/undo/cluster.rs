@@ -1,16 +1,16 @@
 //! Paginated MVCC reads at fixed revisions, so that concurrent writes do not affect the result.
 
 use super::cli::KeyRange;
-use crate::args::Arg;
-use crate::client::{COMPACTED, Client, RpcError, TOO_MANY_OPS, Watcher, method};
-use crate::exit::{FAILED, Outcome, fail};
-use crate::pb::request_op::Request;
-use crate::pb::response_op::Response;
-use crate::pb::{
+use rusd_client::pb::request_op::Request;
+use rusd_client::pb::response_op::Response;
+use rusd_client::pb::{
     KeyValue, LeaseTimeToLiveRequest, LeaseTimeToLiveResponse, RangeRequest, RequestOp, TxnRequest,
     TxnResponse, WatchCreateRequest,
 };
-use crate::settings::Settings;
+use rusd_ctl::args::Arg;
+use rusd_ctl::client::{COMPACTED, Client, RpcError, TOO_MANY_OPS, Watcher, method};
+use rusd_ctl::exit::{FAILED, Outcome, fail};
+use rusd_ctl::settings::Settings;
 use rusd_gocompat::format_duration;
 use std::cell::{Cell, RefCell};
 use std::collections::{HashMap, VecDeque};
@@ -118,9 +118,9 @@ impl Cluster {
             self.client.call(method::LEASE_TIME_TO_LIVE, request, self.settings.deadline()).await;
         let is_lease_alive = match response {
             Ok(response) => response.ttl >= 0,
-            Err(failure) if failure.is(crate::client::LEASE_NOT_FOUND) => false,
+            Err(failure) if failure.is(rusd_ctl::client::LEASE_NOT_FOUND) => false,
             // Permissions on a lease's keys are checked only if the lease exists.
-            Err(failure) if failure.is(crate::client::PERMISSION_DENIED) => true,
+            Err(failure) if failure.is(rusd_ctl::client::PERMISSION_DENIED) => true,
             Err(failure) => return Err(failure),
         };
         let mut leases = self.leases.borrow_mut();

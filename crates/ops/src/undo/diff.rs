@@ -10,11 +10,11 @@ use super::plan::Confirmation;
 use super::progress::Progress;
 use super::target::{self, RevisionTimes, times};
 use super::value_diff::DiffOptions;
-use crate::args::Flags;
-use crate::exit::{FAILED, Outcome, fail};
-use crate::native::USAGE_ERROR;
-use crate::pb::KeyValue;
-use crate::print::{Format, OutputBuffer, iec_bytes, is_text, json};
+use rusd_client::pb::KeyValue;
+use rusd_ctl::args::Flags;
+use rusd_ctl::exit::{FAILED, Outcome, fail};
+use rusd_ctl::native::USAGE_ERROR;
+use rusd_ctl::print::{Format, OutputBuffer, iec_bytes, is_text, json};
 use rusd_gocompat::quote;
 use serde::Serialize;
 

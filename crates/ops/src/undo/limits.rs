@@ -3,10 +3,10 @@
 
 use super::cli::KeyRange;
 use super::cluster::Cluster;
-use crate::client::method;
-use crate::exit::{Exit, Outcome};
-use crate::pb::limits::{Kind, Limit, ListRequest, ListResponse};
-use crate::print::iec_bytes;
+use rusd_client::pb::limits::{Kind, Limit, ListRequest, ListResponse};
+use rusd_ctl::client::method;
+use rusd_ctl::exit::{Exit, Outcome};
+use rusd_ctl::print::iec_bytes;
 use rusd_gocompat::quote;
 
 /// The error of a full store, and of a size limit.

@@ -60,15 +60,15 @@ pub use cli::ARCHIVE_FLAGS;
 pub use records::{OpenRecords, RecordSink, RecordSource, RecordsLocation};
 pub use spool::scratch_directory;
 
-use crate::Invocation;
-use crate::client::quiet_client;
-use crate::exit::{FAILED, Outcome, fail};
-use crate::native::{NativeCommand, USAGE_ERROR};
-use crate::print::Format;
-use crate::settings::Settings;
 use cli::KeyRange;
 use cluster::Cluster;
 use plan::{Confirmation, Plan, RestoreOptions, Source};
+use rusd_ctl::Invocation;
+use rusd_ctl::client::quiet_client;
+use rusd_ctl::exit::{FAILED, Outcome, fail};
+use rusd_ctl::native::{NativeCommand, USAGE_ERROR};
+use rusd_ctl::print::Format;
+use rusd_ctl::settings::Settings;
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStringExt;
 

@@ -3,8 +3,8 @@
 
 use super::cluster::Cluster;
 use super::deletion::is_marked;
-use crate::args::Arg;
-use crate::client::{COMPACTED, PERMISSION_DENIED, RpcError};
+use rusd_ctl::args::Arg;
+use rusd_ctl::client::{COMPACTED, PERMISSION_DENIED, RpcError};
 use rusd_gocompat::shell_quote;
 use rusd_kube::{Encoding, Key, encoding, metadata};
 use std::cmp::Reverse;

@@ -4,10 +4,10 @@
 use super::backup::BackupKeys;
 use super::cli::KeyRange;
 use super::cluster::{Cluster, Pages};
-use crate::args::Arg;
-use crate::client::COMPACTED;
-use crate::exit::{FAILED, Outcome, fail};
-use crate::pb::KeyValue;
+use rusd_client::pb::KeyValue;
+use rusd_ctl::args::Arg;
+use rusd_ctl::client::COMPACTED;
+use rusd_ctl::exit::{FAILED, Outcome, fail};
 use rusd_gocompat::quote;
 use std::cmp::Ordering;
 use std::iter::Peekable;

@@ -9,11 +9,11 @@ use super::progress::Progress;
 use super::spool::Spool;
 use super::txn_size::TxnSize;
 use super::value_diff::DiffOptions;
-use crate::args::{Arg, Flags, text};
-use crate::exit::{FAILED, Outcome, fail};
-use crate::native::USAGE_ERROR;
-use crate::pb::event::EventType;
-use crate::pb::{Event, KeyValue};
+use rusd_client::pb::event::EventType;
+use rusd_client::pb::{Event, KeyValue};
+use rusd_ctl::args::{Arg, Flags, text};
+use rusd_ctl::exit::{FAILED, Outcome, fail};
+use rusd_ctl::native::USAGE_ERROR;
 use rusd_kube::{Error, Key};
 use std::collections::HashMap;
 

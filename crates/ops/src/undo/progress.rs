@@ -1,6 +1,6 @@
 //! Progress output for long-running comparisons and restores.
 
-use crate::print::{Format, stderr, stdout};
+use rusd_ctl::print::{Format, stderr, stdout};
 use rusd_gocompat::quote;
 use std::io::IsTerminal;
 use std::time::Duration;
@@ -25,7 +25,7 @@ impl Progress {
     pub fn step(&mut self, count: u64) {
         self.count += count;
         if self.printed_at.elapsed() > REPORT_INTERVAL {
-            crate::print::stderr_line(format_args!("{} keys {} so far", self.count, self.verb));
+            rusd_ctl::print::stderr_line(format_args!("{} keys {} so far", self.count, self.verb));
             self.printed_at = Instant::now();
         }
     }

@@ -2,8 +2,8 @@
 //! transaction with a lost response was applied, even if its keys were deleted again.
 
 use super::cluster::Cluster;
-use crate::client::{RpcError, Watcher};
-use crate::pb::{Event, RangeRequest, WatchCreateRequest};
+use rusd_client::pb::{Event, RangeRequest, WatchCreateRequest};
+use rusd_ctl::client::{RpcError, Watcher};
 use std::time::Duration;
 use tokio::time::{Instant, timeout};
 

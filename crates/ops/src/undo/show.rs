@@ -3,9 +3,9 @@
 use super::cli::KeyRange;
 use super::plan::{ChangeKind, Plan, Tally};
 use super::write::WriteSummary;
-use crate::args::Arg;
-use crate::exit::{FAILED, Outcome, fail};
-use crate::print::{Format, OutputBuffer, iec_bytes, json, stdout};
+use rusd_ctl::args::Arg;
+use rusd_ctl::exit::{FAILED, Outcome, fail};
+use rusd_ctl::print::{Format, OutputBuffer, iec_bytes, json, stdout};
 use rusd_gocompat::quote;
 use serde::Serialize;
 use std::io::{IsTerminal, Write};
@@ -86,7 +86,7 @@ pub fn plan(plan: &Plan, keys: &KeyRange, source: &str, format: Format) {
     }
     text.print();
     if plan.covers_kubernetes {
-        crate::print::stderr_line(KUBERNETES_WARNING);
+        rusd_ctl::print::stderr_line(KUBERNETES_WARNING);
     }
 }
 
@@ -181,7 +181,7 @@ fn notes(plan: &Plan, text: &mut OutputBuffer) {
 
 /// Prompts for confirmation.
 pub fn confirm() -> Outcome {
-    crate::print::stderr("Proceed? (yes/no) ");
+    rusd_ctl::print::stderr("Proceed? (yes/no) ");
     let _ = std::io::stderr().flush();
     let mut input = String::new();
     let read = std::io::BufRead::read_line(
@@ -189,7 +189,7 @@ pub fn confirm() -> Outcome {
         &mut input,
     );
     if !std::io::stdin().is_terminal() {
-        crate::print::stderr_line("");
+        rusd_ctl::print::stderr_line("");
     }
     match input.trim().to_lowercase().as_str() {
         "y" | "yes" if read.is_ok() => Ok(()),

@@ -2,9 +2,9 @@
 //! may remove them from the cluster while the operator is still deciding. So they are buffered
 //! here: in memory at first, then in an anonymous temporary file.
 
-use crate::exit::{FAILED, Outcome, fail};
-use crate::pb::Event;
 use prost::Message;
+use rusd_client::pb::Event;
+use rusd_ctl::exit::{FAILED, Outcome, fail};
 use std::io::{self, BufReader, BufWriter, Read, Seek, SeekFrom, Write};
 use std::path::PathBuf;
 use tempfile::{SpooledTempFile, spooled_tempfile_in};
@@ -94,10 +94,10 @@ impl Changes {
 #[test]
 fn spooled_changes_are_read_in_order() {
     let change = |number: i64| Event {
-        kv: Some(crate::pb::KeyValue {
+        kv: Some(rusd_client::pb::KeyValue {
             mod_revision: number,
             value: vec![7; 3 << 20],
-            ..crate::pb::KeyValue::default()
+            ..rusd_client::pb::KeyValue::default()
         }),
         ..Event::default()
     };

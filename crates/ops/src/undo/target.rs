@@ -4,12 +4,12 @@
 use super::cli::KeyRange;
 use super::cluster::Cluster;
 use super::plan::Confirmation;
-use crate::args::Flags;
-use crate::client::http_get;
-use crate::exit::{FAILED, Outcome, fail};
-use crate::native::USAGE_ERROR;
 use chrono::{SecondsFormat, Utc};
 use futures::stream::{FuturesUnordered, StreamExt};
+use rusd_ctl::args::Flags;
+use rusd_ctl::client::http_get;
+use rusd_ctl::exit::{FAILED, Outcome, fail};
+use rusd_ctl::native::USAGE_ERROR;
 use rusd_gocompat::format_duration;
 use serde::Deserialize;
 use std::cmp::Reverse;
@@ -88,7 +88,7 @@ async fn at(
 ) -> Outcome<i64> {
     // A flag's duration is at most 292 years.
     let time = (Utc::now() - ago).to_rfc3339_opts(SecondsFormat::Millis, true);
-    crate::print::stderr_line(format_args!("The requested time is {time}."));
+    rusd_ctl::print::stderr_line(format_args!("The requested time is {time}."));
     let times = times(cluster).await;
     let advice = format!(
         "Run `rusd undo` without --before and --to-revision to list recent deletions of {} \
@@ -118,7 +118,7 @@ async fn at(
     let (requested, sample_age) =
         (format_duration(ago), format_duration(Duration::from_secs(age.as_secs())));
     if !is_too_old(age, ago) {
-        crate::print::stderr_line(format_args!(
+        rusd_ctl::print::stderr_line(format_args!(
             "{sample_age} ago the current revision was {revision}."
         ));
         return Ok(revision);
@@ -136,7 +136,7 @@ async fn at(
             ),
         );
     }
-    crate::print::stderr_line(format_args!("Warning: {message}."));
+    rusd_ctl::print::stderr_line(format_args!("Warning: {message}."));
     Ok(revision)
 }
 

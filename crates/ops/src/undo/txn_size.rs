@@ -1,6 +1,6 @@
 //! Splits changes into transactions that fit the server's operation and request size limits.
 
-use crate::pb::Event;
+use rusd_client::pb::Event;
 
 /// Safely below the default `--max-request-bytes` of 1.5 MiB.
 const MAX_TXN_BYTES: usize = 1 << 20;
@@ -34,9 +34,9 @@ fn transactions_are_split_by_ops_and_bytes() {
     let count = |sizes: &[usize]| {
         let mut size_so_far = TxnSize::default();
         let change = |size: &usize| Event {
-            kv: Some(crate::pb::KeyValue {
+            kv: Some(rusd_client::pb::KeyValue {
                 value: vec![0; *size],
-                ..crate::pb::KeyValue::default()
+                ..rusd_client::pb::KeyValue::default()
             }),
             ..Event::default()
         };

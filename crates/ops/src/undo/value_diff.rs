@@ -2,10 +2,10 @@
 //! characters are escaped, and binary values are shown as a hex dump. Kubernetes objects are
 //! compared as YAML.
 
-use crate::args::Flags;
-use crate::exit::{Outcome, fail};
-use crate::native::USAGE_ERROR;
-use crate::print::{HEX_ROW_BYTES, hex_row, is_text};
+use rusd_ctl::args::Flags;
+use rusd_ctl::exit::{Outcome, fail};
+use rusd_ctl::native::USAGE_ERROR;
+use rusd_ctl::print::{HEX_ROW_BYTES, hex_row, is_text};
 use rusd_gocompat::escape_unprintable;
 use rusd_kube::{View, is_secret};
 use similar::DiffTag;

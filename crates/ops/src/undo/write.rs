@@ -9,14 +9,16 @@ use super::plan::Plan;
 use super::progress::{Progress, report_skipped};
 use super::replay;
 use super::txn_size::TxnSize;
-use crate::args::Arg;
-use crate::client::{DEADLINE_EXCEEDED, LEASE_NOT_FOUND, RpcError, TOO_LARGE, TOO_MANY_OPS};
-use crate::exit::{FAILED, Outcome, fail};
-use crate::pb::compare::{CompareResult, CompareTarget, TargetUnion};
-use crate::pb::event::EventType;
-use crate::pb::request_op::Request;
-use crate::pb::{Compare, DeleteRangeRequest, Event, KeyValue, PutRequest, RequestOp, TxnRequest};
-use crate::print::Format;
+use rusd_client::pb::compare::{CompareResult, CompareTarget, TargetUnion};
+use rusd_client::pb::event::EventType;
+use rusd_client::pb::request_op::Request;
+use rusd_client::pb::{
+    Compare, DeleteRangeRequest, Event, KeyValue, PutRequest, RequestOp, TxnRequest,
+};
+use rusd_ctl::args::Arg;
+use rusd_ctl::client::{DEADLINE_EXCEEDED, LEASE_NOT_FOUND, RpcError, TOO_LARGE, TOO_MANY_OPS};
+use rusd_ctl::exit::{FAILED, Outcome, fail};
+use rusd_ctl::print::Format;
 use std::collections::{BTreeMap, HashMap};
 use std::time::Duration;
 use tokio::time::{Instant, sleep};

@@ -11,7 +11,7 @@ pub use super::disputes::dispute;
 pub use super::interpreter::Interpreter;
 pub use super::prior::PriorState;
 pub use super::requests::RequestError;
-pub use crate::import::position;
+pub use rusd_snapshot::import::position;
 pub use snapshot::{SnapshotError, empty_state, import_snapshot};
 
 use bytes::Bytes;

@@ -1,10 +1,10 @@
 //! Imports the database that etcd's leader has sent, record by record, as a snapshot that a running
 //! member can install. It has no openraft membership.
 
-use crate::contents::{self, Contents, ContentsError, MemberJson};
-use crate::import::position;
 use rusd_etcdfiles::bolt::read::{Database, Lock};
 use rusd_etcdfiles::wal::{ConfState, RaftSnapshot};
+use rusd_snapshot::contents::{self, Contents, ContentsError, MemberJson};
+use rusd_snapshot::import::position;
 use rusd_storage::cluster::Origin;
 use rusd_storage::command::MemberRecord;
 use rusd_storage::command::state::Image;

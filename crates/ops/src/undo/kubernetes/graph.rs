@@ -3,11 +3,11 @@
 use super::live;
 use super::object::{Object, OwnerReference, plural};
 use super::request::Request;
-use crate::exit::{FAILED, Outcome, fail};
-use crate::native::USAGE_ERROR;
 use crate::undo::cluster::Cluster;
 use crate::undo::past::Past;
 use crate::undo::write::read_current;
+use rusd_ctl::exit::{FAILED, Outcome, fail};
+use rusd_ctl::native::USAGE_ERROR;
 use rusd_kube::Key;
 use std::collections::{HashMap, HashSet};
 use std::time::Duration;

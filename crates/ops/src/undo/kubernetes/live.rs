@@ -1,12 +1,12 @@
 //! Reads of the cluster's current state. Without a cluster, nothing exists.
 
 use super::object::Object;
-use crate::exit::Outcome;
-use crate::pb::{KeyValue, RangeRequest};
 use crate::undo::cli::KeyRange;
 use crate::undo::cluster::{Cluster, DEFAULT_MAX_TXN_OPS, Pages};
 use crate::undo::deletion::is_marked;
 use crate::undo::write::read_current;
+use rusd_client::pb::{KeyValue, RangeRequest};
+use rusd_ctl::exit::Outcome;
 use rusd_kube::Encoding;
 use std::collections::{BTreeSet, HashMap, HashSet};
 

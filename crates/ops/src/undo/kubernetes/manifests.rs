@@ -4,7 +4,7 @@
 use super::conflicts::address;
 use super::object::{ACCOUNT_UID, Object, items, string};
 use super::plan::{Action, Plan};
-use crate::exit::{FAILED, Outcome, fail};
+use rusd_ctl::exit::{FAILED, Outcome, fail};
 use serde_json::Value;
 use std::fs::{OpenOptions, Permissions};
 use std::io::{self, Write};

@@ -31,11 +31,11 @@ use super::cli::KeyRange;
 use super::past::Past;
 use super::plan::Confirmation;
 use super::{OpenRecords, connect, format, limits};
-use crate::Invocation;
-use crate::exit::{FAILED, Outcome, fail};
 use graph::Graph;
 use plan::Plan;
 use request::Request;
+use rusd_ctl::Invocation;
+use rusd_ctl::exit::{FAILED, Outcome, fail};
 use schedule::Schedule;
 
 pub async fn run(mut call: Invocation, open: OpenRecords) -> Outcome {

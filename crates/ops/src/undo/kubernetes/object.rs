@@ -1,6 +1,6 @@
 //! A stored Kubernetes object: its metadata, and what is special about its kind.
 
-use crate::pb::KeyValue;
+use rusd_client::pb::KeyValue;
 use rusd_kube::{Encoding, Key};
 use serde_json::Value;
 use std::fmt;

@@ -2,13 +2,13 @@
 
 use super::live;
 use super::object::{DEFINITIONS, items, plural, string};
-use crate::Invocation;
-use crate::args::{Arg, Flags, text};
-use crate::exit::{FAILED, Outcome, fail};
-use crate::native::USAGE_ERROR;
 use crate::undo::cli::KeyRange;
 use crate::undo::cluster::{Cluster, Pages};
 use crate::undo::plan::{Confirmation, RestoreOptions};
+use rusd_ctl::Invocation;
+use rusd_ctl::args::{Arg, Flags, text};
+use rusd_ctl::exit::{FAILED, Outcome, fail};
+use rusd_ctl::native::USAGE_ERROR;
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStringExt;
 use std::path::PathBuf;

@@ -26,8 +26,8 @@
 use super::object::Object;
 use super::plan::{Action, Plan};
 use super::uid;
-use crate::exit::{FAILED, Outcome, fail};
-use crate::pb::{Event, KeyValue};
+use rusd_client::pb::{Event, KeyValue};
+use rusd_ctl::exit::{FAILED, Outcome, fail};
 use std::collections::{HashMap, HashSet};
 
 /// The remedy whenever running controllers are in the way.

@@ -2,9 +2,9 @@
 
 use super::object::{items, string};
 use super::plan::{Action, Plan};
-use crate::exit::{FAILED, Outcome, fail};
-use crate::print::{Format, OutputBuffer};
 use crate::undo::past::Past;
+use rusd_ctl::exit::{FAILED, Outcome, fail};
+use rusd_ctl::print::{Format, OutputBuffer};
 use rusd_gocompat::{escape_json, escape_unprintable, shell_quote};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;

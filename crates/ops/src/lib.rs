@@ -1,0 +1,19 @@
+//! rusd's own commands for operating a cluster. They take etcdctl's flags and variables, through
+//! [`rusd_ctl::native`], and know nothing of the server.
+//!
+//! | commands | where |
+//! |---|---|
+//! | `rusd status` | `status/` |
+//! | `rusd top` | `top/` |
+//! | `rusd limit` | `limits/` |
+//! | `rusd history`, `rusd diff`, `rusd undo`, `rusd snapshot get` | `undo/` |
+//! | `rusd add`, `rusd replace` | `members/` |
+//! | `rusd to-etcd` | `to_etcd.rs` |
+
+pub mod admin;
+pub mod limits;
+pub mod members;
+pub mod status;
+pub mod to_etcd;
+pub mod top;
+pub mod undo;
