@@ -27,9 +27,6 @@ pub mod boot;
 #[cfg(feature = "cli")]
 #[doc(hidden)]
 pub mod cli;
-#[cfg(feature = "cli")]
-#[doc(hidden)]
-pub mod proxy;
 
 mod member;
 
@@ -38,9 +35,6 @@ pub use member::{Client, Cluster, ClusterBuilder, Error, ErrorKind, Member, Memb
 pub use rusd_api as pb;
 
 // Paths that released programs may use.
-#[cfg(feature = "cli")]
-#[doc(hidden)]
-pub use rusd_doctor as doctor;
 #[doc(hidden)]
 pub use {
     rusd_backup as backup,
@@ -51,3 +45,6 @@ pub use {
     rusd_server::{self as server, access},
     rusd_watch::{self as watch, client_stats},
 };
+#[cfg(feature = "cli")]
+#[doc(hidden)]
+pub use {rusd_doctor as doctor, rusd_proxy as proxy};

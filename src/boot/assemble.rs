@@ -20,11 +20,11 @@
 use super::listeners::{peer_router, serve_peers};
 use super::results::ResultDispatcher;
 use super::startup_progress::StartupProgress;
-use super::tls_setup::TlsSetup;
 use super::{BootError, Owner, force_new_cluster, tasks};
 use rand::Rng;
 use rusd_canary::Canary;
 use rusd_config::Config;
+use rusd_frontend::TlsSetup;
 use rusd_frontend::grpc::response_budget::ResponseBudget;
 use rusd_frontend::grpc::{Api, Budgets};
 use rusd_frontend::metrics::Metrics;

@@ -4,9 +4,9 @@
 use super::proxy::{endpoint_source, file, members, start};
 use super::{log_at, print};
 use crate::boot::notify;
-use crate::proxy::gateway::{GatewayError, TcpGateway};
 use clap::{Arg, ArgMatches, Command};
 use rusd_config::value;
+use rusd_proxy::gateway::{GatewayError, TcpGateway};
 use std::process::ExitCode;
 use std::time::Duration;
 

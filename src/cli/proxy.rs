@@ -3,15 +3,15 @@
 
 use super::{EXIT_FAILURE, log_at, member, print, print_stderr};
 use crate::boot;
-use crate::proxy::balancer::KeepaliveConfig;
-use crate::proxy::endpoints::EndpointSource;
-use crate::proxy::forwarder::MessageLimits;
-use crate::proxy::grpc_proxy::{GrpcProxy, ProxyError, listen_address};
-use crate::proxy::namespace::Namespace;
-use crate::proxy::resolver::ResolverConfig;
 use clap::parser::ValueSource;
 use clap::{Arg, ArgAction, ArgMatches, Command, value_parser};
 use rusd_config::{self as config, Config, Flags, arguments, flags, value};
+use rusd_proxy::balancer::KeepaliveConfig;
+use rusd_proxy::endpoints::EndpointSource;
+use rusd_proxy::forwarder::MessageLimits;
+use rusd_proxy::grpc_proxy::{GrpcProxy, ProxyError, listen_address};
+use rusd_proxy::namespace::Namespace;
+use rusd_proxy::resolver::ResolverConfig;
 use rusd_transport::tls::{Certificate, Settings};
 use std::ffi::OsString;
 use std::net::SocketAddr;

@@ -178,10 +178,8 @@ fn nobody_prints_what_may_have_no_reader() {
 }
 
 /// The layers inside a crate, lowest first. Cargo enforces those between crates.
-const LAYERS: [(&str, &[&str]); 2] = [
-    ("src", &["boot", "member", "proxy", "cli"]),
-    ("crates/frontend/src", &["metrics", "grpc", "http"]),
-];
+const LAYERS: [(&str, &[&str]); 2] =
+    [("src", &["boot", "member", "cli"]), ("crates/frontend/src", &["metrics", "grpc", "http"])];
 
 fn first_name(path: &str) -> &str {
     path.split(|letter: char| !letter.is_alphanumeric() && letter != '_')

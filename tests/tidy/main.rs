@@ -16,7 +16,7 @@ mod sizes;
 mod source;
 
 /// The source directories of the product crates.
-const PRODUCT: [&str; 24] = [
+const PRODUCT: [&str; 25] = [
     "src",
     "crates/api/src",
     "crates/backup/src",
@@ -31,6 +31,7 @@ const PRODUCT: [&str; 24] = [
     "crates/logging/src",
     "crates/migration/src",
     "crates/ops/src",
+    "crates/proxy/src",
     "crates/server/src",
     "crates/snapshot/src",
     "crates/sys/src",

@@ -8,3 +8,9 @@
 pub mod grpc;
 pub mod http;
 pub mod metrics;
+pub mod notify;
+mod ports;
+mod tls_setup;
+
+pub use ports::{PortError, Ports};
+pub use tls_setup::{TlsSetup, TlsSetupError};

@@ -11,6 +11,9 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 use url::Url;
 
+/// Short, because a live takeover serves nobody until it has the ports.
+const BIND_RETRY_DELAY: Duration = Duration::from_millis(10);
+
 /// All bound ports, by flag.
 #[derive(Debug)]
 pub struct Ports {
@@ -93,7 +96,7 @@ impl Ports {
     }
 
     /// Like [`Self::bind`], retrying for `timeout`.
-    pub(crate) fn bind_within(
+    pub fn bind_within(
         config: &Config,
         secured: &TlsSetup,
         timeout: Duration,
@@ -101,14 +104,14 @@ impl Ports {
         let started = Instant::now();
         loop {
             match Self::bind(config, secured) {
-                Err(_) if started.elapsed() < timeout => std::thread::sleep(super::POLL_INTERVAL),
+                Err(_) if started.elapsed() < timeout => std::thread::sleep(BIND_RETRY_DELAY),
                 bound => return bound,
             }
         }
     }
 
     /// Replaces port 0 with the chosen port, in the listen URLs that these ports were bound from.
-    pub(crate) fn resolve(&self, config: &mut Config) {
+    pub fn resolve(&self, config: &mut Config) {
         for (ports, urls) in [
             (&self.peer, &mut config.listen_peer_urls),
             (&self.client, &mut config.listen_client_urls),

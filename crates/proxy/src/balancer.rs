@@ -3,8 +3,8 @@
 //! The check is a linearizable read, so it finds members that hang, lag, have no quorum or are
 //! learners. It needs no credentials: a member reaches the quorum before it refuses the caller.
 
-use crate::pb::etcdserverpb::kv_client::KvClient;
-use crate::pb::etcdserverpb::{
+use rusd_api::etcdserverpb::kv_client::KvClient;
+use rusd_api::etcdserverpb::{
     MemberListRequest, MemberListResponse, RangeRequest, StatusRequest, StatusResponse,
 };
 use rusd_client::{

@@ -12,14 +12,14 @@ use super::namespace::Namespace;
 use super::resolver::{Resolver, ResolverConfig};
 use super::upstream::{Upstream, forward};
 use super::watch::Watches;
-use crate::boot::{PortError, Ports, TlsSetup, TlsSetupError};
-use crate::pb::etcdserverpb::Member;
 use axum::Router;
 use futures::future::{join, join_all};
+use rusd_api::etcdserverpb::Member;
 use rusd_config::{Config, ConfigError, ParseError};
 use rusd_frontend::http::profiles;
 use rusd_frontend::http::serve::{self, ConnKind, PingPolicy, ServeOptions};
 use rusd_frontend::metrics::Metrics;
+use rusd_frontend::{PortError, Ports, TlsSetup, TlsSetupError};
 use rusd_transport::Dialer;
 use rusd_transport::dns::{self, LookupError};
 use rusd_transport::tls::{Connector, Settings, TlsError};
@@ -229,7 +229,7 @@ impl BoundProxy {
         }
         let balancer = &members.cluster.balancer;
         tracing::info!(endpoints = balancer.urls().join(","), "started gRPC proxy");
-        crate::boot::notify::ready();
+        rusd_frontend::notify::ready();
         let registration = async {
             if let Some(resolver) = &members.resolver {
                 resolver.register(&stop).await;

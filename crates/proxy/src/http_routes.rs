@@ -3,13 +3,13 @@
 
 use super::status::UNAUTHENTICATED;
 use super::upstream::Upstream;
-use crate::pb::etcdserverpb::RangeRequest;
-use crate::pb::etcdserverpb::kv_client::KvClient;
 use axum::Router;
 use axum::extract::State;
 use axum::http::{HeaderMap, StatusCode};
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
+use rusd_api::etcdserverpb::RangeRequest;
+use rusd_api::etcdserverpb::kv_client::KvClient;
 use rusd_frontend::http::{gzip, health};
 use rusd_identity::remote;
 use std::sync::Arc;

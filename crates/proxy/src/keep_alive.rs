@@ -4,8 +4,8 @@
 use super::forwarder::Forwarder;
 use super::member_stream::{MAX_QUEUED_REQUESTS, MemberStream, Step};
 use super::{Messages, paths};
-use crate::pb::etcdserverpb::{LeaseKeepAliveRequest, LeaseKeepAliveResponse};
 use futures::{StreamExt, stream};
+use rusd_api::etcdserverpb::{LeaseKeepAliveRequest, LeaseKeepAliveResponse};
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;

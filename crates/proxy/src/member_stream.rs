@@ -3,12 +3,12 @@
 use super::balancer::Connection;
 use super::forwarder::Forwarder;
 use super::status::{INVALID_TOKEN, for_client};
-use crate::pb;
 use futures::channel::mpsc;
 use futures::stream::BoxStream;
 use futures::{StreamExt, TryFutureExt};
 use http::uri::PathAndQuery;
 use prost::Message;
+use rusd_api as pb;
 use rusd_client::was_not_processed;
 use std::sync::Arc;
 use std::time::Duration;

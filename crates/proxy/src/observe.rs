@@ -4,17 +4,17 @@
 use super::Messages;
 use super::status::for_client;
 use super::watch::{self, Watches};
-use crate::pb::etcdserverpb::kv_client::KvClient;
-use crate::pb::etcdserverpb::range_request::{SortOrder, SortTarget};
-use crate::pb::etcdserverpb::watch_request::RequestUnion;
-use crate::pb::etcdserverpb::{
-    RangeRequest, ResponseHeader, WatchCreateRequest, WatchRequest, WatchResponse,
-};
-use crate::pb::mvccpb::KeyValue;
-use crate::pb::mvccpb::event::EventType;
-use crate::pb::v3electionpb::{LeaderRequest, LeaderResponse};
 use bytes::Bytes;
 use futures::{StreamExt, TryFutureExt, TryStreamExt, stream};
+use rusd_api::etcdserverpb::kv_client::KvClient;
+use rusd_api::etcdserverpb::range_request::{SortOrder, SortTarget};
+use rusd_api::etcdserverpb::watch_request::RequestUnion;
+use rusd_api::etcdserverpb::{
+    RangeRequest, ResponseHeader, WatchCreateRequest, WatchRequest, WatchResponse,
+};
+use rusd_api::mvccpb::KeyValue;
+use rusd_api::mvccpb::event::EventType;
+use rusd_api::v3electionpb::{LeaderRequest, LeaderResponse};
 use rusd_client::COMPACTED;
 use rusd_frontend::grpc::prefix_end;
 use std::collections::VecDeque;

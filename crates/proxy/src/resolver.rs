@@ -3,14 +3,14 @@
 
 use super::forwarder::Forwarder;
 use super::keep_alive;
-use crate::pb::etcdserverpb::kv_client::KvClient;
-use crate::pb::etcdserverpb::lease_client::LeaseClient;
-use crate::pb::etcdserverpb::{
-    LeaseGrantRequest, LeaseKeepAliveRequest, LeaseRevokeRequest, Member, PutRequest, RangeRequest,
-};
 use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt, stream};
 use parking_lot::Mutex;
+use rusd_api::etcdserverpb::kv_client::KvClient;
+use rusd_api::etcdserverpb::lease_client::LeaseClient;
+use rusd_api::etcdserverpb::{
+    LeaseGrantRequest, LeaseKeepAliveRequest, LeaseRevokeRequest, Member, PutRequest, RangeRequest,
+};
 use rusd_client::DEADLINE_EXCEEDED;
 use rusd_frontend::grpc::prefix_end;
 use serde_json::{Value, json};

@@ -6,16 +6,16 @@ use super::resolver::Resolver;
 use super::status::for_client;
 use super::watch::{self, Watches};
 use super::{Messages, keep_alive, observe, paths};
-use crate::pb;
-use crate::pb::etcdserverpb::{
-    Member, MemberListRequest, MemberListResponse, WatchRequest, WatchResponse,
-};
 use axum::extract::{Request, State};
 use axum::http::{StatusCode, Version};
 use axum::response::{IntoResponse, Response};
 use futures::future::BoxFuture;
 use futures::{StreamExt, TryStreamExt, stream};
 use prost::Message;
+use rusd_api as pb;
+use rusd_api::etcdserverpb::{
+    Member, MemberListRequest, MemberListResponse, WatchRequest, WatchResponse,
+};
 use rusd_client::{DEADLINE_EXCEEDED, NO_LEADER, with_deadline};
 use rusd_frontend::grpc::transport::{self, ContentType};
 use rusd_frontend::grpc::{deadline, middleware};

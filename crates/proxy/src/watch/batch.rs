@@ -1,8 +1,8 @@
 //! The events of one watch response, which all subscribers share.
 
-use crate::pb::etcdserverpb::{ResponseHeader, WatchResponse};
-use crate::pb::mvccpb::Event;
 use prost::Message;
+use rusd_api::etcdserverpb::{ResponseHeader, WatchResponse};
+use rusd_api::mvccpb::Event;
 use std::ops::RangeInclusive;
 
 /// Holds whole revisions, so a failover never falls between two fragments.

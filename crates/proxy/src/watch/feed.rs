@@ -4,13 +4,13 @@ use super::batch::Batch;
 use super::group::{Group, Position, Subscription};
 use super::output::NO_WATCH_ID;
 use super::queue::{Queue, Update};
-use crate::pb::etcdserverpb::watch_request::RequestUnion;
-use crate::pb::etcdserverpb::{
+use crate::member_stream::{MemberStream, Step};
+use crate::paths;
+use crate::status::{INVALID_TOKEN, login_error};
+use rusd_api::etcdserverpb::watch_request::RequestUnion;
+use rusd_api::etcdserverpb::{
     WatchCreateRequest, WatchProgressRequest, WatchRequest, WatchResponse,
 };
-use crate::proxy::member_stream::{MemberStream, Step};
-use crate::proxy::paths;
-use crate::proxy::status::{INVALID_TOKEN, login_error};
 use std::ops::ControlFlow::{self, Break, Continue};
 use std::sync::Arc;
 use std::time::Duration;

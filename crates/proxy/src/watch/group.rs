@@ -2,10 +2,10 @@
 
 use super::batch::Batch;
 use super::queue::{Queue, Update};
-use crate::pb::etcdserverpb::{ResponseHeader, WatchCreateRequest, WatchResponse};
-use crate::proxy::forwarder::Forwarder;
+use crate::forwarder::Forwarder;
 use parking_lot::Mutex;
 use prost::Message;
+use rusd_api::etcdserverpb::{ResponseHeader, WatchCreateRequest, WatchResponse};
 use std::collections::{BTreeMap, HashMap};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
@@ -18,7 +18,7 @@ const SIGNIFICANT_METADATA: [&str; 4] =
 
 /// All watches of a proxy.
 pub struct Watches {
-    pub(in crate::proxy) cluster: Forwarder,
+    pub(crate) cluster: Forwarder,
     groups: Mutex<HashMap<Key, Weak<Group>>>,
     next_id: AtomicU64,
     coalesced_events: AtomicU64,
@@ -91,7 +91,7 @@ pub(super) struct Subscription {
 }
 
 impl Watches {
-    pub(in crate::proxy) fn new(cluster: Forwarder) -> Self {
+    pub(crate) fn new(cluster: Forwarder) -> Self {
         Self { cluster, groups: Mutex::default(), next_id: 0.into(), coalesced_events: 0.into() }
     }
 

@@ -8,7 +8,7 @@
 //! 2. Those below R are asked until they reach it. Meanwhile later events are held back.
 
 use super::batch::{Batch, memory_bytes};
-use crate::pb::etcdserverpb::{ResponseHeader, WatchResponse};
+use rusd_api::etcdserverpb::{ResponseHeader, WatchResponse};
 use std::collections::{HashMap, HashSet, VecDeque};
 use std::time::Duration;
 use tokio::time::Instant;
@@ -205,7 +205,7 @@ impl Output {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::pb::mvccpb::{Event, KeyValue};
+    use rusd_api::mvccpb::{Event, KeyValue};
 
     fn header(revision: i64) -> ResponseHeader {
         ResponseHeader { revision, ..Default::default() }

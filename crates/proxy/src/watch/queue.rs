@@ -1,8 +1,8 @@
 //! The queue from all feeds to one client stream.
 
 use super::batch::Batch;
-use crate::pb::etcdserverpb::{ResponseHeader, WatchResponse};
 use parking_lot::Mutex;
+use rusd_api::etcdserverpb::{ResponseHeader, WatchResponse};
 use std::collections::VecDeque;
 use std::sync::Arc;
 use tokio::sync::Notify;
