@@ -22,6 +22,7 @@ use crate::route::{self, Client, Route, TrafficClass};
 use crate::service::Service;
 use crate::timeouts::PING_RETRY_DELAY;
 use crate::tunnel::{self, SendHalf, Tunnel};
+use futures::future::BoxFuture;
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use hyper_util::server::conn::auto::Builder;
 use hyper_util::service::TowerToHyperService;
@@ -39,7 +40,16 @@ use tonic::{Request, Status};
 
 /// Maintains the routes to all members, and serves their calls in tunnels, until it is dropped.
 /// With `requires_tls`, as when a peer port does, no tunnel is offered in plaintext.
-pub async fn run(
+pub fn run(
+    links: Arc<PeerLinks>,
+    liveness: Arc<Liveness>,
+    service: Service,
+    requires_tls: bool,
+) -> BoxFuture<'static, ()> {
+    Box::pin(maintain(links, liveness, service, requires_tls))
+}
+
+async fn maintain(
     links: Arc<PeerLinks>,
     liveness: Arc<Liveness>,
     service: Service,

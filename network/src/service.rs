@@ -111,6 +111,11 @@ impl Service {
         InboundMeter::new(self.unmetered(), links)
     }
 
+    /// The same as routes, which are compiled here and not in the caller's crate.
+    pub fn into_routes(self) -> tonic::service::Routes {
+        tonic::service::Routes::new(self.into_server())
+    }
+
     /// The service for a tunnel, whose bytes are already counted.
     pub(crate) fn unmetered(self) -> RaftInternalServer<Self> {
         RaftInternalServer::new(self)

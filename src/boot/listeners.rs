@@ -18,7 +18,6 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
-use tonic::service::Routes;
 
 /// The client listeners, and the tokens that stop them.
 pub struct Listeners {
@@ -62,12 +61,16 @@ impl Listeners {
             self.spawn(serve::serve(
                 open(port)?,
                 front.clone(),
-                ServeOptions { pings, ..self.terms(ConnKind::Client) },
+                ServeOptions { pings, ..self.options(ConnKind::Client) },
             ));
         }
         for port in client_http {
             log_serving(&port, "http");
-            self.spawn(serve::serve_http(open(port)?, pages.clone(), self.terms(ConnKind::Client)));
+            self.spawn(serve::serve_http(
+                open(port)?,
+                pages.clone(),
+                self.options(ConnKind::Client),
+            ));
         }
         Ok(())
     }
@@ -76,25 +79,25 @@ impl Listeners {
     pub fn serve_metrics(&self, ports: Vec<Port>) -> Result<(), BootError> {
         let _entered = self.front.enter();
         for port in ports {
-            let terms = ServeOptions {
+            let options = ServeOptions {
                 shutdown: self.end.clone(),
                 grace: Duration::ZERO,
-                ..self.terms(ConnKind::Other)
+                ..self.options(ConnKind::Other)
             };
             self.front.spawn(serve::serve_router(
                 open(port)?,
                 http::metrics_router(self.api.clone()),
-                terms,
+                options,
             ));
         }
         Ok(())
     }
 
-    fn terms(&self, guest: ConnKind) -> ServeOptions {
+    fn options(&self, conn_kind: ConnKind) -> ServeOptions {
         let (shutdown, keep_alive) = (self.shutdown.clone(), self.api.server.config.keep_alive);
         ServeOptions {
             endpoint: "client",
-            conn_kind: guest,
+            conn_kind,
             shutdown,
             grace: DRAIN_TIMEOUT,
             keep_alive,
@@ -113,8 +116,7 @@ pub fn peer_router(server: &Arc<Server>, service: rusd_network::Service) -> axum
         .register_encoded_file_descriptor_set(rusd_network::FILE_DESCRIPTOR_SET)
         .build_v1()
         .expect("made from our protocols");
-    let services =
-        Routes::new(service.into_server()).add_service(reflection).prepare().into_axum_router();
+    let services = service.into_routes().add_service(reflection).prepare().into_axum_router();
     let clients_at = server.config.advertise_client_urls.join(" and ");
     services
         .merge(http::peer_router(server.clone()))
@@ -124,7 +126,7 @@ pub fn peer_router(server: &Arc<Server>, service: rusd_network::Service) -> axum
 /// Serves the peer ports until the runtime stops.
 pub fn serve_peers(router: axum::Router, ports: Vec<Port>) -> Result<(), BootError> {
     for port in ports {
-        let terms = ServeOptions {
+        let options = ServeOptions {
             endpoint: "peer",
             conn_kind: ConnKind::Other,
             // (5) of `assemble.rs`: this is never cancelled.
@@ -133,7 +135,7 @@ pub fn serve_peers(router: axum::Router, ports: Vec<Port>) -> Result<(), BootErr
             keep_alive: KeepAlive::default(),
             pings: PingPolicy::Never,
         };
-        tokio::spawn(serve::serve_peers(open(port)?, router.clone(), terms));
+        tokio::spawn(serve::serve_peers(open(port)?, router.clone(), options));
     }
     Ok(())
 }

@@ -58,7 +58,11 @@ impl TaskGroup<'_> {
         name: &'static str,
         task: impl FnOnce(CancellationToken) -> F,
     ) {
-        let work = task(self.end.clone());
+        self.spawn(name, Box::pin(task(self.end.clone())));
+    }
+
+    /// Not generic, because tokio's task code is compiled again for each type of future.
+    fn spawn(&self, name: &'static str, work: BoxFuture<'static, ()>) {
         self.runtime.spawn(async move {
             tracing::trace!(task = name, "task started");
             work.await;

@@ -115,7 +115,7 @@ impl Drop for SnapshotFile {
 
 impl Canary {
     /// Also returns the task that follows etcd. It must be cancelled when consensus stops.
-    pub fn new(server: Arc<Server>) -> (Arc<Self>, impl Future<Output = ()> + Send + 'static) {
+    pub fn new(server: Arc<Server>) -> (Arc<Self>, futures::future::BoxFuture<'static, ()>) {
         let (inbox, messages) = mpsc::channel(MAX_INBOX_MESSAGES);
         let mut transfers = Transfers::new(&server.engine.directory());
         let refusal = transfers.start().err();
@@ -147,7 +147,7 @@ impl Canary {
             let canary = weak.upgrade();
             Box::pin(async move { canary?.read_index(leader).await })
         }));
-        (canary.clone(), canary.run(messages))
+        (canary.clone(), Box::pin(canary.run(messages)))
     }
 
     async fn run(self: Arc<Self>, messages: mpsc::Receiver<Inbound>) {

@@ -5,6 +5,7 @@
 
 use super::endpoints::{EndpointSource, SrvLookupError, host_and_port};
 use super::pool::{self, EndpointPool};
+use futures::future::BoxFuture;
 use rusd_config::text::os_error_text;
 use rusd_gocompat::quote;
 use rusd_transport::dns::{self, Server};
@@ -131,7 +132,11 @@ fn server(endpoint: &str) -> Result<Server, GatewayError> {
 
 impl BoundGateway {
     /// Serves forever.
-    pub async fn serve(self) {
+    pub fn serve(self) -> BoxFuture<'static, ()> {
+        Box::pin(self.accept_loop())
+    }
+
+    async fn accept_loop(self) {
         let pool = self.pool.clone();
         tokio::spawn(async move { pool.retry_inactive().await });
         loop {

@@ -13,6 +13,7 @@ use super::resolver::{Resolver, ResolverConfig};
 use super::upstream::{Upstream, forward};
 use super::watch::Watches;
 use axum::Router;
+use futures::future::BoxFuture;
 use futures::future::{join, join_all};
 use rusd_api::etcdserverpb::Member;
 use rusd_config::{Config, ConfigError, ParseError};
@@ -190,7 +191,11 @@ impl BoundProxy {
     ///
     /// # Errors
     /// A listener cannot be registered with the runtime.
-    pub async fn serve(self, stop: CancellationToken) -> std::io::Result<()> {
+    pub fn serve(self, stop: CancellationToken) -> BoxFuture<'static, std::io::Result<()>> {
+        Box::pin(self.serve_ports(stop))
+    }
+
+    async fn serve_ports(self, stop: CancellationToken) -> std::io::Result<()> {
         let Self { ports, clients, members, sync_interval } = self;
         let (pages, keep_alive) = (http_routes::router(members.clone()), clients.keep_alive);
         let options = |conn_kind, pings| ServeOptions {

@@ -6,6 +6,7 @@ use crate::proxy::ForwardProxy;
 use crate::stream::{Address, RemotePeer, Socket, Stream, UNBUFFERED};
 use crate::target::{Destination, Target, target};
 use crate::tls::{Connector, Settings};
+use futures::future::BoxFuture;
 use std::io;
 use std::net::IpAddr;
 use std::sync::{Arc, LazyLock};
@@ -75,7 +76,11 @@ impl Dialer {
     ///
     /// # Errors
     /// Returns the error of the last valid URL. [`crate::DialError::of`] gives its cause.
-    pub async fn dial(&self, urls: &[String]) -> io::Result<Stream> {
+    pub fn dial<'a>(&'a self, urls: &'a [String]) -> BoxFuture<'a, io::Result<Stream>> {
+        Box::pin(self.dial_in_order(urls))
+    }
+
+    async fn dial_in_order(&self, urls: &[String]) -> io::Result<Stream> {
         let is_unix_tls = |url: &str| self.is_client && url.starts_with("unixs:");
         let targets: Vec<Target> = urls
             .iter()

@@ -13,6 +13,7 @@ use super::pings::{Continuation, PingEnforcer};
 use crate::grpc::middleware::{Middleware, RequestBody};
 use axum::Router;
 use axum::body::Body;
+use futures::future::BoxFuture;
 use http::{Extensions, Request, Response};
 use hyper::body::Incoming;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
@@ -83,7 +84,11 @@ impl ConnInfo {
 }
 
 /// Serves clients until the shutdown.
-pub async fn serve(port: Listener, middleware: Middleware, options: ServeOptions) {
+pub fn serve(
+    port: Listener,
+    middleware: Middleware,
+    options: ServeOptions,
+) -> BoxFuture<'static, ()> {
     let streams = middleware.max_concurrent_streams();
     let service = move |conn: &ConnInfo| {
         let middleware = middleware.for_connection(&conn.remote, conn.local, conn.extensions());
@@ -91,35 +96,26 @@ pub async fn serve(port: Listener, middleware: Middleware, options: ServeOptions
             middleware.answer(request.map(RequestBody::Connection))
         })
     };
-    serve_with(port, service, builder(&options, streams), options).await;
+    Box::pin(serve_with(port, service, builder(&options, streams), options))
 }
 
 /// Serves clients without gRPC.
 pub async fn serve_http(port: Listener, router: Router, options: ServeOptions) {
-    let service = move |conn: &ConnInfo| {
-        let (router, extensions) = (router.clone(), conn.extensions());
-        hyper::service::service_fn(move |request: Request<Incoming>| {
-            let mut request = request.map(Body::new);
-            request.extensions_mut().extend(extensions.clone());
-            router.clone().oneshot(request)
-        })
+    let annotate: Annotate = |conn, request| {
+        request.extensions_mut().insert(conn.clone());
     };
-    serve_with(port, service, builder(&options, MAX_CONCURRENT_STREAMS), options).await;
+    serve_annotated(port, router, annotate, MAX_CONCURRENT_STREAMS, options).await;
 }
 
 /// Serves the peer port.
 pub async fn serve_peers(port: Listener, router: Router, options: ServeOptions) {
-    let service = move |conn: &ConnInfo| {
-        let router = router.clone();
-        let inbound = InboundConnection { remote: conn.remote.clone(), is_tls: conn.is_tls };
-        hyper::service::service_fn(move |mut request: Request<Incoming>| {
-            if request.uri().path() == tunnel::PATH {
-                request.extensions_mut().insert(inbound.clone());
-            }
-            router.clone().oneshot(request.map(Body::new))
-        })
+    let annotate: Annotate = |conn, request| {
+        if request.uri().path() == tunnel::PATH {
+            let inbound = InboundConnection { remote: conn.remote.clone(), is_tls: conn.is_tls };
+            request.extensions_mut().insert(inbound);
+        }
     };
-    serve_with(port, service, builder(&options, MAX_CONCURRENT_STREAMS), options).await;
+    serve_annotated(port, router, annotate, MAX_CONCURRENT_STREAMS, options).await;
 }
 
 /// Serves a plain HTTP router.
@@ -134,13 +130,28 @@ pub async fn serve_with_stream_limit(
     streams: u32,
     options: ServeOptions,
 ) {
-    let service = move |_: &ConnInfo| {
-        let router = router.clone();
-        hyper::service::service_fn(move |request: Request<Incoming>| {
+    serve_annotated(port, router, |_, _| (), streams, options).await;
+}
+
+/// Adds to a request what its handler must know about the connection.
+type Annotate = fn(&ConnInfo, &mut Request<Incoming>);
+
+/// All routers share this one type of service, because hyper is compiled again for each type.
+fn serve_annotated(
+    port: Listener,
+    router: Router,
+    annotate: Annotate,
+    streams: u32,
+    options: ServeOptions,
+) -> BoxFuture<'static, ()> {
+    let service = move |conn: &ConnInfo| {
+        let (router, conn) = (router.clone(), conn.clone());
+        hyper::service::service_fn(move |mut request: Request<Incoming>| {
+            annotate(&conn, &mut request);
             router.clone().oneshot(request.map(Body::new))
         })
     };
-    serve_with(port, service, builder(&options, streams), options).await;
+    Box::pin(serve_with(port, service, builder(&options, streams), options))
 }
 
 /// Serves a port until the shutdown. `service` makes the service for one connection.
@@ -148,7 +159,7 @@ async fn serve_with<S, B>(
     port: Listener,
     service: impl Fn(&ConnInfo) -> S + Clone + Send + 'static,
     builder: Builder<TokioExecutor>,
-    ServeOptions { endpoint, conn_kind: guest, shutdown, grace, keep_alive, pings }: ServeOptions,
+    ServeOptions { endpoint, conn_kind, shutdown, grace, keep_alive, pings }: ServeOptions,
 ) where
     S: hyper::service::Service<
             Request<Incoming>,
@@ -164,7 +175,7 @@ async fn serve_with<S, B>(
     let (connections, end) = (TaskTracker::new(), CancellationToken::new());
     loop {
         let accept = async {
-            let permit = conn_limit::acquire(guest).await;
+            let permit = conn_limit::acquire(conn_kind).await;
             (permit, port.accept().await)
         };
         let (permit, arrival) = tokio::select! {

@@ -15,6 +15,7 @@
 
 use crate::consensus::Consensus;
 use futures::StreamExt;
+use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
 use openraft::async_runtime::WatchReceiver;
 use rusd_network::{Client, PeerMetrics, TrafficClass, pb, tick};
@@ -23,7 +24,11 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 
 /// Sends heartbeats while this member is the leader. Must be cancelled when consensus stops.
-pub async fn run(consensus: Arc<Consensus>) {
+pub fn run(consensus: Arc<Consensus>) -> BoxFuture<'static, ()> {
+    Box::pin(send_loop(consensus))
+}
+
+async fn send_loop(consensus: Arc<Consensus>) {
     let interval = consensus.timeouts().heartbeat;
     let links = consensus.links();
     let mut leader = consensus.watch_leader();

@@ -5,6 +5,7 @@ use crate::consensus::learner_status::LearnerStatus;
 use crate::consensus::view::{LeaderCache, view_of};
 use crate::consensus::waiters::Waiters;
 use crate::leader_change::LeaderChange;
+use futures::future::BoxFuture;
 use openraft::SnapshotPolicy;
 use openraft::async_runtime::WatchReceiver;
 use openraft::errors::{InitializeError, RaftError};
@@ -68,7 +69,18 @@ impl Consensus {
     ///
     /// # Errors
     /// The configuration is invalid, or the store cannot be recovered.
-    pub async fn start(
+    pub fn start<'a>(
+        config: &'a Config,
+        identity: &'a Identity,
+        log_store: LogStore,
+        state_machine: StateMachine,
+        waiters: Arc<Waiters>,
+        links: Arc<PeerLinks>,
+    ) -> BoxFuture<'a, Result<Arc<Self>, StartError>> {
+        Box::pin(Self::start_raft(config, identity, log_store, state_machine, waiters, links))
+    }
+
+    async fn start_raft(
         config: &Config,
         identity: &Identity,
         log_store: LogStore,

@@ -2,6 +2,7 @@
 
 use crate::consensus::Consensus;
 use crate::consensus::leader_log::LeaderLogger;
+use futures::future::BoxFuture;
 use openraft::ServerState;
 use openraft::async_runtime::WatchReceiver;
 use openraft::metrics::RaftServerMetrics;
@@ -205,7 +206,11 @@ impl Consensus {
 
     /// Tracks openraft's server metrics, and publishes the rare changes of the view. The channel
     /// closes when openraft stops.
-    pub async fn track_metrics(self: Arc<Self>) {
+    pub fn track_metrics(self: Arc<Self>) -> BoxFuture<'static, ()> {
+        Box::pin(self.metrics_loop())
+    }
+
+    async fn metrics_loop(self: Arc<Self>) {
         let mut server = self.raft.server_metrics();
         loop {
             {

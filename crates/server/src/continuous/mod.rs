@@ -30,6 +30,7 @@ pub use hold::{is_copy, is_hold_ending, release_hold, saved_hold};
 pub use status::ContinuousBackup;
 
 use crate::Server;
+use futures::future::BoxFuture;
 use rusd_config::ContinuousConfig;
 use std::sync::Arc;
 use std::time::Duration;
@@ -38,7 +39,11 @@ use std::time::Duration;
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Runs until cancelled.
-pub async fn run(server: &Arc<Server>) {
+pub fn run(server: &Arc<Server>) -> BoxFuture<'_, ()> {
+    Box::pin(run_tasks(server))
+}
+
+async fn run_tasks(server: &Arc<Server>) {
     let Some(config) = &server.config.backups.continuous else { return };
     let (polled, polls) = tokio::sync::watch::channel(Default::default());
     tokio::join!(

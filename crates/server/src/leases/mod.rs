@@ -260,7 +260,11 @@ impl Leases {
     }
 
     /// Ticks until cancelled.
-    pub async fn run(self: Arc<Self>, cancel: CancellationToken) {
+    pub fn run(self: Arc<Self>, cancel: CancellationToken) -> BoxFuture<'static, ()> {
+        Box::pin(self.expiry_loop(cancel))
+    }
+
+    async fn expiry_loop(self: Arc<Self>, cancel: CancellationToken) {
         let mut ticks = tokio::time::interval(TICK);
         ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         loop {

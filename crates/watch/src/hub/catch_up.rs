@@ -4,6 +4,7 @@ use super::super::event::{Event, EventBudget, Events};
 use super::super::watcher::{QueueItem, SyncState, Watcher};
 use super::super::watcher_index::{GroupId, WatcherIndex};
 use super::{BATCH_BYTES, CATCH_UP_REVISIONS, Hub, READ_RETRY_DELAY};
+use futures::future::BoxFuture;
 use rusd_storage::Record;
 use rusd_storage::mvcc::ReadError;
 use std::sync::Arc;
@@ -12,7 +13,11 @@ use tracing::error;
 
 impl Hub {
     /// Advances unsynced watchers through history until cancelled.
-    pub async fn catch_up(self: Arc<Self>, cancel: CancellationToken) {
+    pub fn catch_up(self: Arc<Self>, cancel: CancellationToken) -> BoxFuture<'static, ()> {
+        Box::pin(self.catch_up_loop(cancel))
+    }
+
+    async fn catch_up_loop(self: Arc<Self>, cancel: CancellationToken) {
         // Where the last step ended. The next step starts at the lowest cursor from here on, so
         // watchers are served round-robin.
         let mut position = 0;

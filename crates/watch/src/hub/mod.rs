@@ -19,6 +19,7 @@ use super::sending::SendTimes;
 use super::watcher::{EventBatch, QueueItem, StreamQueue, SyncState, Watcher};
 use super::watcher_index::{GroupId, WatcherIndex};
 use crate::client_stats::{Client, ClientConn};
+use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use rusd_config::memory_limit;
 use rusd_storage::Record;
@@ -380,7 +381,11 @@ impl Hub {
     // ---- the dispatch task
 
     /// Dispatches events as they are published, until cancelled.
-    pub async fn dispatch(self: Arc<Self>, cancel: CancellationToken) {
+    pub fn dispatch(self: Arc<Self>, cancel: CancellationToken) -> BoxFuture<'static, ()> {
+        Box::pin(self.dispatch_loop(cancel))
+    }
+
+    async fn dispatch_loop(self: Arc<Self>, cancel: CancellationToken) {
         let _following = UnpinGuard(&*self.history);
         let mut revisions = self.history.subscribe();
         let mut failing: Option<Instant> = None;
