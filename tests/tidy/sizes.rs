@@ -9,10 +9,11 @@ const FILE_LINES_MAX: usize = 750;
 const FUNCTION_LINES_MAX: usize = 150;
 const COMMENT_COLUMNS_MAX: usize = 100;
 
-const TESTS: [&str; 8] = [
+const TESTS: [&str; 9] = [
     "tests",
     "benches",
     "crates/ctl/tests",
+    "crates/ops/tests",
     "storage/tests",
     "storage/examples",
     "crates/transport/tests",
