@@ -7,8 +7,8 @@
 //! and sled calls the former. Never call `fsync` directly: there it leaves data in the disk's
 //! cache.
 //!
-//! Every call goes through libc, so that `crates/sim/preload` and the fault tests can replace it. Note
-//! that rustix calls the large-file names, such as `fallocate64`.
+//! Every call goes through libc, so that `crates/sim/preload` and the fault tests can replace it.
+//! Note that rustix calls the large-file names, such as `fallocate64`.
 
 pub mod heap;
 #[cfg(target_os = "linux")]
