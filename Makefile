@@ -146,6 +146,7 @@ etcd-tests: build ## etcd's own end-to-end tests, see docs/etcd-tests.md; ONLY=T
 .PHONY: keep-store
 keep-store: ## after each release: save its store and continuous backup, which all later releases must open, in tests/beside_etcd/etcd_files/stores
 	RUSD_BIN=$$(scripts/last-release.sh) $(cargo_test) --test beside_etcd -- --ignored --exact etcd_files::kept::keep_a_store
+	scripts/released-api.py . >tests/tidy/generated/released_api.rs
 
 .PHONY: fuzz
 fuzz: ## fuzz the client and peer APIs for MINUTES; SEED repeats a run

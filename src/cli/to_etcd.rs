@@ -5,7 +5,7 @@ use rusd_config::flags::{self, LegacyFlag};
 use rusd_ctl::native::NativeCommand;
 use rusd_doctor::RunningMember;
 use rusd_identity::{self as identity, bootstrap};
-use rusd_migration::to_etcd::{Obstacle, Summary, ToEtcd, ToEtcdError, check_running};
+use rusd_migration::to_etcd::{Assessment, Obstacle, Summary, ToEtcd, ToEtcdError, check_running};
 use rusd_ops::status::LocalConnection;
 use rusd_ops::to_etcd::{Action, Peers, Report, Request};
 use rusd_storage::engine::free_bytes;
@@ -75,7 +75,7 @@ fn act(conversion: &ToEtcd<'_>, request: &Request) -> Result<Report, ToEtcdError
             done => done?.map(|(summary, kept)| (summary, Some(kept))),
         },
     };
-    let Some((summary, kept)) = done else {
+    let Some((Assessment { summary, leaves_members_behind, .. }, kept)) = done else {
         // A rusd that waits to take over holds this lock, and a check takes none.
         if request.action == Action::Check && lock_holder(conversion.data_dir).is_some() {
             let obstacles = vec![ToEtcdError::InUse(conversion.data_dir.into()).to_string()];
@@ -90,7 +90,7 @@ fn act(conversion: &ToEtcd<'_>, request: &Request) -> Result<Report, ToEtcdError
     if summary.is_out_of_space {
         report.lines.push("etcd keeps the NOSPACE alarm until `etcdctl alarm disarm`".into());
     }
-    if summary.leaves_members_behind {
+    if leaves_members_behind {
         report.lines.push(
             "Members that never served as rusd get a snapshot. If one then reports \"too many \
              requests\", write any key through another member"

@@ -6,12 +6,15 @@
 //! | `circles` | no dependency cycles between sibling modules |
 //! | `sizes` | length limits for files and functions |
 //! | `messages` | no message advises deleting data |
+//! | `released_api` | what the last release exported still compiles |
 //! | `documents` | links, paths, log lines, metrics and figures in documents |
 
 mod circles;
 mod documents;
 mod layers;
 mod messages;
+#[cfg(feature = "cli")]
+mod released_api;
 mod sizes;
 mod source;
 

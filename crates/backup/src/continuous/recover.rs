@@ -1,6 +1,7 @@
 //! Point-in-time recovery: the state at a point, in a temporary file. Every byte is authenticated
 //! before [`Archive::recover`] returns, so what follows cannot fail because of the store.
 
+pub use super::history::TimedRecord;
 pub use super::replay::Point;
 
 use super::catalog::Window;

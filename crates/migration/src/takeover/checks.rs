@@ -1,7 +1,7 @@
 //! What could stop a takeover on this host. The checks change nothing, and work while etcd runs.
 
 use super::prior::Projection;
-use super::{TakeOver, TakeOverError, aside, database, failed, newest, tail};
+use super::{LogError, TakeOver, TakeOverError, aside, database, failed, newest, tail};
 use crate::to_etcd;
 use rusd_etcdfiles::bolt::read::Database;
 use rusd_etcdfiles::wal::{self, Log};
@@ -97,6 +97,21 @@ impl TakeOver {
         };
         let log = (1..WAL_READ_ATTEMPTS).find_map(|_| open().ok()).map_or_else(open, Ok)?;
         self.survey(snapshot, &log, staged)
+    }
+
+    /// Checks only the membership in a `snapshot`; [`Self::survey_running`] checks everything.
+    ///
+    /// # Errors
+    /// The snapshot is corrupt, or lists other members than the log.
+    pub fn check_running(&self, snapshot: &Database) -> Result<(), TakeOverError> {
+        contents::read(snapshot)?;
+        match Log::open(&self.wal()).map(|log| self.plan(snapshot, &log)) {
+            Ok(Err(TakeOverError::Log(LogError::MemberListsDiffer { .. }))) => {
+                Err(LogError::MembersDiffer.into())
+            }
+            // The WAL is in use, so a failure to read it proves nothing.
+            _ => Ok(()),
+        }
     }
 
     /// Checks the log and the locked database of a stopped etcd.

@@ -47,12 +47,8 @@ impl Interpreter {
     }
 
     /// For a member that has the flags of the etcd that it replaces.
-    pub(super) fn for_takeover(ttl_min_secs: i64, max_learners: usize) -> Self {
-        Self {
-            canary: None,
-            ttl_min_secs,
-            members: MemberRules::new(None, Vec::new(), max_learners),
-        }
+    pub(super) fn for_takeover(ttl_min_secs: i64) -> Self {
+        Self { canary: None, ttl_min_secs, members: MemberRules::new(None, Vec::new(), 1) }
     }
 
     /// `None` for a no-op.

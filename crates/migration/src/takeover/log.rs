@@ -34,7 +34,13 @@ pub enum LogError {
          roles. Restores by etcd 3.4 and early 3.5 leave such lists. Save a snapshot, and \
          restore it with `rusd restore --members`"
     )]
-    MembersDiffer { database: Vec<u64>, log: Vec<u64> },
+    MemberListsDiffer { database: Vec<u64>, log: Vec<u64> },
+    /// Only for programs that name it: `Undecided` is returned instead.
+    #[error("log entry {0} is an unapplied membership change")]
+    MembersChange(u64),
+    /// Only from `TakeOver::check_running`.
+    #[error("membership differs between the database and the log")]
+    MembersDiffer,
 }
 
 /// Returns the database's applied position. The database's `term` is 0 before 3.5.
@@ -125,7 +131,7 @@ pub fn reconcile_members(log: &Log, contents: &mut Contents) -> Result<(), LogEr
     if stored == logged {
         return Ok(());
     }
-    Err(LogError::MembersDiffer {
+    Err(LogError::MemberListsDiffer {
         database: stored.into_keys().collect(),
         log: logged.into_keys().collect(),
     })

@@ -61,8 +61,6 @@ pub struct TakeOver {
     pub wal_dir: Option<PathBuf>,
     /// Minimum lease TTL in seconds.
     pub ttl_min_secs: i64,
-    /// `--max-learners`.
-    pub max_learners: usize,
 }
 
 /// Why a takeover failed. etcd's data is unchanged.
@@ -225,12 +223,11 @@ impl TakeOver {
             data_dir: config.data_dir.clone(),
             wal_dir: config.wal_dir.clone(),
             ttl_min_secs: config.lease_ttl_min_secs(),
-            max_learners: config.max_learners,
         }
     }
 
     fn interpreter(&self) -> Interpreter {
-        Interpreter::for_takeover(self.ttl_min_secs, self.max_learners)
+        Interpreter::for_takeover(self.ttl_min_secs)
     }
 
     fn member(&self) -> PathBuf {
@@ -542,12 +539,8 @@ mod tests {
     #[test]
     fn staged_data_becomes_the_member_only_if_there_is_none() {
         let directory = tempfile::tempdir().expect("a directory");
-        let takeover = TakeOver {
-            data_dir: directory.path().to_owned(),
-            wal_dir: None,
-            ttl_min_secs: 0,
-            max_learners: 1,
-        };
+        let takeover =
+            TakeOver { data_dir: directory.path().to_owned(), wal_dir: None, ttl_min_secs: 0 };
         let (member, new) = (takeover.member(), takeover.staging_dir());
         let make = |path: &Path| {
             let cluster = [("a".to_owned(), vec!["http://a:1".to_owned()])];

@@ -34,6 +34,9 @@ pub enum RequestError {
     PlainPassword,
     #[error("it writes {0:?} with the unsupported etcd v2 API")]
     V2Api(String),
+    /// Only for programs that name it: `LogError::Undecided` is returned instead.
+    #[error("rusd would apply it differently than this etcd")]
+    ApplyDiffers,
 }
 
 impl From<DecodeError> for RequestError {

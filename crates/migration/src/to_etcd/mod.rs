@@ -77,10 +77,18 @@ pub struct Summary {
     pub learners: usize,
     /// Whether the NOSPACE alarm is active.
     pub is_out_of_space: bool,
-    /// Whether a member that never served as rusd will need a snapshot.
-    pub leaves_members_behind: bool,
     /// What stands in the way, or was overridden.
     pub obstacles: Vec<Obstacle>,
+}
+
+/// A [`Summary`], and what the conversion means for the other members.
+#[derive(Debug)]
+#[non_exhaustive]
+pub struct Assessment {
+    /// What was found in this member.
+    pub summary: Summary,
+    /// Whether a member that never served as rusd will need a snapshot.
+    pub leaves_members_behind: bool,
 }
 
 /// A member's store, opened read-only.
@@ -104,14 +112,14 @@ impl ToEtcd<'_> {
     /// # Errors
     /// The member is running, or its data is unusable.
     pub fn check(&self) -> Result<Option<Summary>, ToEtcdError> {
-        self.check_after(0)
+        Ok(self.check_after(0)?.map(|found| found.summary))
     }
 
     /// Like [`Self::check`], for [`Self::run_after`].
     ///
     /// # Errors
     /// The same.
-    pub fn check_after(&self, etcd_term: u64) -> Result<Option<Summary>, ToEtcdError> {
+    pub fn check_after(&self, etcd_term: u64) -> Result<Option<Assessment>, ToEtcdError> {
         let directory = DataDir::new(self.data_dir, self.wal_dir);
         directory.reject_interrupted()?;
         let member = staged::current(&directory)?;
@@ -122,9 +130,9 @@ impl ToEtcd<'_> {
         }
         let source = self.open_checked(&directory, &member, etcd_term)?;
         let tail = log::translate(&source, |_| Ok(()))?;
-        let summary = Self::summary(&source, &tail);
-        let database_bytes = Export::measure(source.state, &|| true)?.bytes();
-        Ok(Some(Summary { database_bytes, ..summary }))
+        let mut found = Self::assess(&source, &tail);
+        found.summary.database_bytes = Export::measure(source.state, &|| true)?.bytes();
+        Ok(Some(found))
     }
 
     /// Converts the member, or completes an interrupted conversion. Also returns where rusd's files
@@ -133,7 +141,7 @@ impl ToEtcd<'_> {
     /// # Errors
     /// It is refused, or the disk fails. The data dir stays usable.
     pub fn run(&self) -> Result<Option<(Summary, PathBuf)>, ToEtcdError> {
-        self.run_after(0)
+        Ok(self.run_after(0)?.map(|(found, kept)| (found.summary, kept)))
     }
 
     /// Like [`Self::run`], after the other members have committed an entry of `etcd_term` as etcd.
@@ -141,7 +149,7 @@ impl ToEtcd<'_> {
     ///
     /// # Errors
     /// The same.
-    pub fn run_after(&self, etcd_term: u64) -> Result<Option<(Summary, PathBuf)>, ToEtcdError> {
+    pub fn run_after(&self, etcd_term: u64) -> Result<Option<(Assessment, PathBuf)>, ToEtcdError> {
         let directory = DataDir::new(self.data_dir, self.wal_dir);
         let _lock = directory.lock()?;
         directory.settle()?;
@@ -212,10 +220,10 @@ impl ToEtcd<'_> {
         &self,
         source: &Source,
         directory: &DataDir,
-    ) -> Result<(Summary, PathBuf), ToEtcdError> {
+    ) -> Result<(Assessment, PathBuf), ToEtcdError> {
         let (snap, wal) = directory.stage()?;
         let tail = log::write(source, &snap, &wal)?;
-        let mut summary = Self::summary(source, &tail);
+        let Assessment { mut summary, leaves_members_behind } = Self::assess(source, &tail);
         let blocks = |obstacle: &Obstacle| !self.force || !obstacle.can_be_forced();
         if summary.obstacles.iter().any(blocks) {
             summary.obstacles.retain(blocks);
@@ -236,7 +244,7 @@ impl ToEtcd<'_> {
             last: tail.last,
             is_numbering_chosen: true,
         })?;
-        Ok((summary, path))
+        Ok((Assessment { summary, leaves_members_behind }, path))
     }
 
     fn begin(&self, stage: &'static str, total: u64) {
@@ -324,7 +332,7 @@ impl ToEtcd<'_> {
     }
 
     /// Judges the state after the tail: what an operator has just cleared may be only there.
-    fn summary(source: &Source, tail: &log::Tail) -> Summary {
+    fn assess(source: &Source, tail: &log::Tail) -> Assessment {
         let state = &source.store.state;
         let Image { members, limits, .. } = source.store.state_machine.pinned_state().image;
         let pending = members.iter().filter(|member| member.pending_voter);
@@ -334,18 +342,19 @@ impl ToEtcd<'_> {
             state.has_alarm(AlarmType::Corrupt).then_some(Obstacle::Corrupt),
         ];
         let pending = pending.map(|member| Obstacle::PendingVoter(member.id));
-        Summary {
+        let summary = Summary {
             owner: source.owner,
             revision: source.state.revision(),
             database_bytes: 0,
             entries: tail.last.1 - source.hard_state.commit,
             learners: members.iter().filter(|member| member.is_learner).count(),
-            leaves_members_behind: !source.numbering.is_original()
-                && source.hard_state.commit > IMPORTS_BEGIN
-                && members.iter().any(|member| member.protocol_version == 0),
             is_out_of_space: state.has_alarm(AlarmType::Nospace),
             obstacles: obstacles.into_iter().flatten().chain(pending).collect(),
-        }
+        };
+        let leaves_members_behind = !source.numbering.is_original()
+            && source.hard_state.commit > IMPORTS_BEGIN
+            && members.iter().any(|member| member.protocol_version == 0);
+        Assessment { summary, leaves_members_behind }
     }
 }
 

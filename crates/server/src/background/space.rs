@@ -1,5 +1,9 @@
 //! Disk space management: low-space warnings and the NOSPACE alarm.
 
+// Paths that released programs may use.
+#[doc(hidden)]
+pub use super::reclaim::{defragment, run as reclaim};
+
 use crate::Server;
 use crate::requests::quota;
 use rusd_network::tick;

@@ -155,7 +155,7 @@ impl LeaderTransfer {
 
     /// Returns the other voters that are ready, best first: by disk health, then replication lag,
     /// then connection age.
-    fn successors(&self) -> Vec<u64> {
+    pub fn successors(&self) -> Vec<u64> {
         let me = self.consensus.member_id();
         let Some(progress) = self.consensus.progress() else { return Vec::new() };
         let voters =

@@ -91,7 +91,7 @@ fn fuzz_etcd_log_entries() {
         let member = &mut store.0;
         let translated = interpreter.translate(&member.opened.state, input.to_vec().into());
         let Ok(Some(proposal)) = translated else { return false };
-        dispute(&*member.opened.state, &proposal);
+        dispute(&member.opened.state, &proposal);
         store.2.apply(&proposal);
         let identity = (proposal.user.as_str(), proposal.auth_revision);
         // It panics on an error that would stop the member.

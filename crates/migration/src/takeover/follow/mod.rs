@@ -7,7 +7,6 @@
 mod fuzz;
 mod snapshot;
 
-pub use super::disputes::dispute;
 pub use super::interpreter::Interpreter;
 pub use super::prior::PriorState;
 pub use super::requests::RequestError;
@@ -34,6 +33,11 @@ struct Logged {
 pub fn logged(entry: &Entry) -> Option<types::Command> {
     let bytes = Logged { kind: entry.kind, data: entry.data.clone() }.encode_to_vec();
     (!bytes.is_empty()).then(|| types::Command::logged(bytes.into()))
+}
+
+/// Describes a request that etcd may apply differently than rusd, given the state before it.
+pub fn dispute(state: &State, proposal: &Proposal) -> Option<&'static str> {
+    super::disputes::dispute(state, proposal)
 }
 
 impl Interpreter {
