@@ -31,7 +31,8 @@ esac
 minutes=30
 rules=$PWD/docs/alerts.yml promtool=${PROMTOOL:-$PWD/tools/bin/promtool} dir=$(mktemp -d)
 passed=0 failed=0 load="" mounted=""
-declare -A pid=()
+# shellcheck source=scripts/members.sh
+. scripts/members.sh
 unset "${!ETCD_@}" "${!ETCDCTL_@}"
 
 check() { # check TEXT COMMAND...
@@ -39,13 +40,8 @@ check() { # check TEXT COMMAND...
     if "$@" >"$dir/check.log" 2>&1; then passed=$((passed + 1)); echo "  ok   $text"; else
         failed=$((failed + 1)); echo "  FAIL $text"; head -n 40 "$dir/check.log"; fi
 }
-eventually() { # eventually SECONDS COMMAND...
-    local end=$((SECONDS + $1)); shift
-    until "$@"; do [ "$SECONDS" -lt "$end" ] || return 1; sleep 0.1; done
-}
-slay() { [ -z "${pid[$1]:-}" ] || { kill -9 "${pid[$1]}"; wait "${pid[$1]}"; unset "pid[$1]"; } 2>/dev/null; }
 cleanup() {
-    local name; for name in "${!pid[@]}"; do slay "$name"; done
+    slay_all
     [ -z "$load" ] || kill "$load" 2>/dev/null
     [ -z "$mounted" ] || umount "$mounted"
     if [ $keep = 1 ]; then echo "kept: $dir"; else rm -rf "$dir"; fi
@@ -57,11 +53,8 @@ url() { echo "http://127.0.0.1:$((2800 + 10 * $1))"; }
 peer() { echo "http://127.0.0.1:$((2801 + 10 * $1))"; }
 e() { tools/bin/etcdctl --endpoints="$(url "$1")" "${@:2}" 2>>"$dir/etcdctl.log"; }
 start() { # start MEMBER FIRST LAST FLAGS...: the cluster has the members FIRST to LAST
-    local i=$1 j all=""
-    for j in $(seq "$2" "$3"); do all+=",m$j=$(peer "$j")"; done
-    "$bin" --name="m$i" --data-dir="$dir/m$i" --initial-cluster="${all#,}" --listen-client-urls="$(url "$i")" --advertise-client-urls="$(url "$i")" \
-        --listen-peer-urls="$(peer "$i")" --initial-advertise-peer-urls="$(peer "$i")" --metrics=extensive "${@:4}" >"$dir/m$i.log" 2>&1 </dev/null &
-    pid[$i]=$!
+    cluster_flags "$dir/m" "$1" "$(seq "$2" "$3")"
+    launch "$1" "$dir/m$1.log" "$bin" "${flags[@]}" --metrics=extensive "${@:4}"
 }
 healthy() { e "$1" endpoint health >/dev/null; }
 metric() { curl -fsS "$(url "$1")/metrics" | awk -v name="$2" '$1 == name { printf "%.0f\n", $2 }'; }

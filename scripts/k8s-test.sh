@@ -42,7 +42,8 @@ case $server in
 esac
 passed=0 failed=0
 dir=$(mktemp -d)
-declare -A pid=()
+# shellcheck source=scripts/members.sh
+. scripts/members.sh
 clients=() peers=() probes=()
 defaults() { # what a stage may set; programs[N] runs as member N, in place of $bin
     event_ttl=40 compaction=20 programs=() more_flags=() apiserver_flags=() manager_flags=()
@@ -54,12 +55,6 @@ check() { # check TEXT COMMAND...
     local text=$1; shift
     if "$@" >>"$dir/check.log" 2>&1; then passed=$((passed + 1)); echo "  ok   $text"; else failed=$((failed + 1)); echo "  FAIL $text"; fi
 }
-eventually() { # eventually SECONDS COMMAND...
-    local end=$((SECONDS + $1)); shift
-    until "$@"; do [ "$SECONDS" -lt "$end" ] || return 1; sleep 0.2; done
-}
-slay() { [ -z "${pid[$1]:-}" ] || { kill -9 "${pid[$1]}"; wait "${pid[$1]}"; unset "pid[$1]"; } 2>/dev/null; }
-slay_all() { local name; for name in "${!pid[@]}"; do slay "$name"; done; }
 cleanup() {
     slay_all
     if [ $keep = 1 ]; then echo "kept: $dir"; else rm -rf "$dir"; fi
@@ -89,13 +84,12 @@ certificates() { # all that kubeadm puts into /etc/kubernetes/pki/etcd, and the 
 }
 
 url() { echo "https://127.0.0.1:${clients[$1 - 1]}"; }
+peer() { echo "https://127.0.0.1:${peers[$1 - 1]}"; }
 urls() { local i s=""; for i in $(seq "$size"); do s+=",$(url "$i")"; done; echo "${s#,}"; }
 member_flags() { # member_flags MEMBER: sets `flags` to those of kubeadm's manifest
-    local i=$1 j c=""
-    for j in $(seq "$size"); do c+=",m$j=https://127.0.0.1:${peers[$j - 1]}"; done
-    flags=(--name="m$i" --data-dir="$run/m$i" --listen-client-urls="$(url "$i")" --advertise-client-urls="$(url "$i")"
-        --listen-peer-urls="https://127.0.0.1:${peers[$i - 1]}" --initial-advertise-peer-urls="https://127.0.0.1:${peers[$i - 1]}"
-        --initial-cluster="${c#,}" --initial-cluster-state=new --initial-cluster-token="k8s-$$" --snapshot-count=10000
+    local i=$1
+    cluster_flags "$run/m" "$i" "$(seq "$size")"
+    flags+=(--initial-cluster-state=new --initial-cluster-token="k8s-$$" --snapshot-count=10000
         --cert-file="$run/pki/server-m$i.crt" --key-file="$run/pki/server-m$i.key" --trusted-ca-file="$run/pki/ca.crt" --client-cert-auth=true
         --peer-cert-file="$run/pki/peer-m$i.crt" --peer-key-file="$run/pki/peer-m$i.key" --peer-trusted-ca-file="$run/pki/ca.crt"
         --peer-client-cert-auth=true --listen-metrics-urls="http://127.0.0.1:${probes[$i - 1]}"
@@ -103,8 +97,7 @@ member_flags() { # member_flags MEMBER: sets `flags` to those of kubeadm's manif
 }
 start() { # start MEMBER
     member_flags "$1"
-    "${programs[$1]:-$bin}" "${flags[@]}" >>"$run/m$1.log" 2>&1 </dev/null &
-    pid[m$1]=$!
+    launch "m$1" "$run/m$1.log" "${programs[$1]:-$bin}" "${flags[@]}"
 }
 healthy() { # healthy MEMBER, as the kubelet asks it
     [ "$(curl -s -o /dev/null -w '%{http_code}' --max-time 2 "http://127.0.0.1:${probes[$1 - 1]}/readyz" 2>/dev/null)" = 200 ]

@@ -29,35 +29,29 @@ ctl=${ETCDCTL:-tools/bin/etcdctl}
 curl=${GRPCURL:-tools/bin/grpcurl}
 [ -x "$curl" ] || tools/build.sh grpcurl || exit 1
 dir=$(mktemp -d)
-declare -A pid=()
+# shellcheck source=scripts/members.sh
+. scripts/members.sh
 passed=0 failed=0
 
 port() { echo $((2279 + 100 * $1)); }
 # With namespaces (T6) member i has the address 10.199.77.i in $ns$i, and a bridge in
 # ${ns}b connects them.
 ns=""
-ep() { if [ -n "$ns" ]; then echo "http://10.199.77.$1:2379"; else echo "http://127.0.0.1:$(port "$1")"; fi; }
+url() { if [ -n "$ns" ]; then echo "http://10.199.77.$1:2379"; else echo "http://127.0.0.1:$(port "$1")"; fi; }
 peer() { if [ -n "$ns" ]; then echo "http://10.199.77.$1:2380"; else echo "http://127.0.0.1:$(($(port "$1") + 1))"; fi; }
 inside() { local i=$1; shift; if [ -n "$ns" ]; then ip netns exec "$ns$i" "$@"; else "$@"; fi; }
-eps() { local i s=""; for i in "$@"; do s+=",$(ep "$i")"; done; echo "${s#,}"; }
-e() { local i=$1; shift; inside "$i" "$ctl" --endpoints="$(ep "$i")" "$@" 2>>"$dir/etcdctl.log"; }
+eps() { local i s=""; for i in "$@"; do s+=",$(url "$i")"; done; echo "${s#,}"; }
+e() { local i=$1; shift; inside "$i" "$ctl" --endpoints="$(url "$i")" "$@" 2>>"$dir/etcdctl.log"; }
 check() { # check TEXT COMMAND...
     local text=$1; shift
     if "$@"; then passed=$((passed + 1)); echo "  ok   $text"; else failed=$((failed + 1)); echo "  FAIL $text"; fi
 }
-eventually() { # eventually SECONDS COMMAND...
-    local end=$((SECONDS + $1)); shift
-    until "$@"; do [ "$SECONDS" -lt "$end" ] || return 1; sleep 0.1; done
-}
 run() { # run MEMBER STATE MEMBERS FLAGS...: a process of MEMBER, told that the cluster is or has MEMBERS
-    local i=$1 state=$2 j c=""; for j in $3; do c+=",rusd$j=$(peer "$j")"; done; shift 3
-    ${ns:+ip netns exec "$ns$i"} "$bin" --name "rusd$i" --data-dir "$dir/rusd$i" --listen-client-urls "$(ep "$i")" --advertise-client-urls "$(ep "$i")" \
-        --listen-peer-urls "$(peer "$i")" --initial-advertise-peer-urls "$(peer "$i")" \
-        --initial-cluster "${c#,}" --initial-cluster-state "$state" --initial-cluster-token multi-node "$@" >>"$dir/rusd$i.log" 2>&1 </dev/null &
-    pid[$i]=$!
+    cluster_flags "$dir/rusd" "$1" "$3"
+    launch "$1" "$dir/rusd$1.log" ${ns:+ip netns exec "$ns$1"} "$bin" "${flags[@]}" \
+        --initial-cluster-state "$2" --initial-cluster-token multi-node "${@:4}"
 }
 start() { run "$1" new "$(seq "$2")"; } # start MEMBER SIZE
-slay() { [ -z "${pid[$1]:-}" ] || { kill -9 "${pid[$1]}"; wait "${pid[$1]}"; unset "pid[$1]"; } 2>/dev/null; }
 healthy() { e "$1" endpoint health >/dev/null; }
 cluster() { # cluster SIZE: a fresh one
     local i; for i in 1 2 3 4 5; do slay "$i"; rm -rf "$dir/rusd$i"; done
@@ -76,7 +70,7 @@ same() { [ -n "$(dump "$1" s)" ] && [ "$(dump "$1" s)" = "$(dump "$2" l)" ]; }
 value() { [ "$(e "$1" get "$2" --print-value-only)" = "$3" ]; }
 new_leader() { local l; l=$(leader) && [ "$l" != "$1" ]; }
 follows() { local l; l=$(leader) && [ "$l" != "$1" ] && [ "$(field "$1" Leader)" = "$(field "$l" Leader)" ]; }
-cleanup() { local i; [ -z "${writer:-}" ] || kill "$writer" 2>/dev/null; for i in "${!pid[@]}"; do slay "$i"; done; unlink_hosts; if [ $keep = 1 ]; then echo "kept: $dir"; else rm -rf "$dir"; fi; }
+cleanup() { [ -z "${writer:-}" ] || kill "$writer" 2>/dev/null; slay_all; unlink_hosts; if [ $keep = 1 ]; then echo "kept: $dir"; else rm -rf "$dir"; fi; }
 trap cleanup EXIT
 trap 'exit 130' INT TERM
 
@@ -201,11 +195,11 @@ votes() { e "$2" member list | grep -q ", $(peer "$1"), .*, false$"; }
 promoted() { e "$2" member promote "$(id_of "$1" "$2")" >"$dir/out" 2>&1 || votes "$1" "$2"; }
 T12() { local early; cluster 3; e 1 put before learner >/dev/null
     check "a learner is added" eventually 20 added 4 1 --learner
-    early=$("$ctl" --endpoints="$(ep 1)" member promote "$(id_of 4 1)" 2>&1)
+    early=$("$ctl" --endpoints="$(url 1)" member promote "$(id_of 4 1)" 2>&1)
     check "promoted before it has started: refused" grep -q 'can only promote a learner member which is in sync with leader' <<<"$early"
     rm -rf "$dir/rusd4"; run 4 existing "1 2 3 4"
     check "it learns" eventually 20 test_read 4 before learner s
-    early=$("$ctl" --endpoints="$(ep 4)" get before 2>&1)
+    early=$("$ctl" --endpoints="$(url 4)" get before 2>&1)
     check "a linearizable read of a learner is refused" grep -q 'rpc not supported for learner' <<<"$early"
     check "it can't be handed leadership" eval '! e "$(leader)" move-leader "$(id_of 4 1)" >/dev/null'
     check "promoted once it is in sync" eventually 20 promoted 4 1

@@ -11,9 +11,13 @@ command -v perf >/dev/null || { echo "$0: perf is missing (Debian's package linu
 tools/build.sh benchmark
 # The data dir is on the checkout's disk, because /tmp may be a tmpfs.
 mkdir -p target
-dir=$(mktemp -d -p target) clients=http://127.0.0.1:32479 peers=http://127.0.0.1:32480
-"$bin" --data-dir "$dir/data" --listen-client-urls $clients --advertise-client-urls $clients --listen-peer-urls $peers \
-    --initial-advertise-peer-urls $peers --initial-cluster default=$peers >"$dir/log" 2>&1 &
+dir=$(mktemp -d -p target) clients=http://127.0.0.1:32479
+# shellcheck source=scripts/members.sh
+. scripts/members.sh
+url() { echo $clients; }
+peer() { echo http://127.0.0.1:32480; }
+cluster_flags "$dir/data" 1 1
+"$bin" "${flags[@]}" >"$dir/log" 2>&1 &
 member=$!
 trap 'kill $member; wait $member || true; rm -rf "$dir"' EXIT
 "$bin" ctl --endpoints $clients --dial-timeout=20s --command-timeout=20s put ready yes >/dev/null

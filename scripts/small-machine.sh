@@ -20,13 +20,17 @@ fi
 mkdir "$group" || fail "only root can limit the memory"
 # The data dir is on the checkout's disk, because /tmp may be a tmpfs.
 mkdir -p target
-dir=$(mktemp -d -p target) clients=http://127.0.0.1:32579 peers=http://127.0.0.1:32580
+dir=$(mktemp -d -p target) clients=http://127.0.0.1:32579
+# shellcheck source=scripts/members.sh
+. scripts/members.sh
+url() { echo $clients; }
+peer() { echo http://127.0.0.1:32580; }
+cluster_flags "$dir/data" 1 1
 trap 'kill $(jobs -p) 2>/dev/null || true; wait; rmdir "$group"; rm -rf "$dir"' EXIT
 echo 1000000000 >"$group/$limit"
 (
     echo $BASHPID >"$group/cgroup.procs"
-    exec "$bin" --data-dir "$dir/data" --listen-client-urls $clients --advertise-client-urls $clients --listen-peer-urls $peers \
-        --initial-advertise-peer-urls $peers --initial-cluster default=$peers >"$dir/log" 2>&1
+    exec "$bin" "${flags[@]}" >"$dir/log" 2>&1
 ) &
 member=$!
 "$bin" ctl --endpoints $clients --dial-timeout=20s --command-timeout=20s put ready yes >/dev/null ||
@@ -46,7 +50,7 @@ for minute in $(seq "$minutes"); do
     kill -0 $watcher || fail "the watcher has ended"
     kill -0 $load 2>/dev/null || [ "$minute" = "$minutes" ] || fail "the load has ended early: $(tail -c 600 "$dir/load")"
     "$bin" ctl --endpoints $clients --command-timeout=60s get --prefix "" >/dev/null
-    echo "$minute $(awk '/VmRSS/ { print int($2 / 1024) }' /proc/$member/status) $(du -sm "$dir/data" | cut -f1)" | tee -a "$dir/samples"
+    echo "$minute $(awk '/VmRSS/ { print int($2 / 1024) }' /proc/$member/status) $(du -sm "$dir/data1" | cut -f1)" | tee -a "$dir/samples"
 done
 wait $load || fail "the load has ended badly: $(tail -c 600 "$dir/load")"
 ! grep -A5 "Error distribution" "$dir/load" || fail "some updates were refused"

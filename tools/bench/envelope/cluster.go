@@ -21,6 +21,7 @@ import (
 
 	"rusd/tools/bench/envelope/testbed"
 	"rusd/tools/bench/load"
+	"rusd/tools/bench/proc"
 )
 
 // clientAddress is where every member serves clients, each in its own network namespace.
@@ -58,10 +59,14 @@ func newCluster(binary string, size int, c cell, dir string, seed uint64) (*clus
 	}
 	var limits []testbed.Limits
 	var addresses []net.IP
-	var initial []string
+	var initial []*proc.Member
 	for i := range size {
 		limits, addresses = append(limits, c.limits(i)), append(addresses, testbed.Address(i))
-		initial = append(initial, fmt.Sprintf("m%d=%s://%s:2380", i+1, scheme, addresses[i]))
+		name := fmt.Sprintf("m%d", i+1)
+		initial = append(initial, &proc.Member{
+			Name: name, Dir: filepath.Join(dir, name),
+			ClientURL: "http://" + clientAddress, PeerURL: fmt.Sprintf("%s://%s:2380", scheme, addresses[i]),
+		})
 	}
 	if c.tls {
 		if _, _, err := load.MakeCertificates(dir, addresses...); err != nil {
@@ -74,13 +79,8 @@ func newCluster(binary string, size int, c cell, dir string, seed uint64) (*clus
 	}
 	cl := &cluster{network: network}
 	for i, host := range network.Hosts {
-		name, peerURL, _ := strings.Cut(initial[i], "=")
-		m := &member{name: name, host: host, dataDir: filepath.Join(dir, name), logPath: filepath.Join(dir, name+".log")}
-		m.command = append([]string{
-			binary, "--name", name, "--data-dir", m.dataDir, "--initial-cluster", strings.Join(initial, ","),
-			"--listen-client-urls", "http://" + clientAddress, "--advertise-client-urls", "http://" + clientAddress,
-			"--listen-peer-urls", peerURL, "--initial-advertise-peer-urls", peerURL,
-		}, flags...)
+		m := &member{name: initial[i].Name, host: host, dataDir: initial[i].Dir, logPath: initial[i].Dir + ".log"}
+		m.command = slices.Concat([]string{binary}, initial[i].ClusterFlags(initial, "new"), flags)
 		m.conn, err = grpc.NewClient("passthrough:///"+clientAddress,
 			grpc.WithContextDialer(host.Dial), grpc.WithTransportCredentials(insecure.NewCredentials()),
 			grpc.WithDefaultCallOptions(grpc.MaxCallRecvMsgSize(64<<20)),

@@ -124,21 +124,26 @@ func (c *Cluster) AddFlags(flags []string) {
 // Args returns the flags with which the member starts.
 func (m *Member) Args() []string { return m.args }
 
-func (c *Cluster) setArgs(m *Member, state string) {
+// ClusterFlags returns the flags that make m one of members, in a cluster whose state is "new" or "existing".
+func (m *Member) ClusterFlags(members []*Member, state string) []string {
 	clients := m.ClientURL
 	if m.SecureURL != "" {
 		clients += "," + m.SecureURL
 	}
 	var initial []string
-	for _, o := range c.Members {
+	for _, o := range members {
 		initial = append(initial, o.Name+"="+o.PeerURL)
 	}
-	m.args = append([]string{
+	return []string{
 		"--name", m.Name, "--data-dir", m.Dir,
 		"--listen-client-urls", clients, "--advertise-client-urls", m.ClientURL,
 		"--listen-peer-urls", m.PeerURL, "--initial-advertise-peer-urls", m.PeerURL,
 		"--initial-cluster", strings.Join(initial, ","), "--initial-cluster-state", state,
-	}, c.flags...)
+	}
+}
+
+func (c *Cluster) setArgs(m *Member, state string) {
+	m.args = append(m.ClusterFlags(c.Members, state), c.flags...)
 }
 
 // Start starts all members and waits until each is ready.

@@ -1,12 +1,11 @@
 //! Test harness: a three-member cluster, and helpers that run `rusd status` against it.
 
-use rusd_testkit::{ports, rusd};
+use rusd_testkit::{cluster, rusd};
 use serde_json::Value;
 use std::path::Path;
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
-use tempfile::TempDir;
 
 /// How long to wait for an expected state.
 const TIMEOUT: Duration = Duration::from_secs(90);
@@ -28,52 +27,22 @@ pub fn run(program: &Path, args: &[&str]) -> (i32, String) {
 }
 
 pub struct Cluster {
-    members: Vec<(&'static str, Child)>,
+    pub members: cluster::Cluster,
     endpoints: String,
-    directory: TempDir,
     _serial: MutexGuard<'static, ()>,
-}
-
-impl Drop for Cluster {
-    fn drop(&mut self) {
-        for (_, member) in &mut self.members {
-            let _ = member.kill();
-            let _ = member.wait();
-        }
-    }
 }
 
 impl Cluster {
     pub fn start(server: &Path) -> Self {
         let serial = SERIAL.lock().unwrap_or_else(PoisonError::into_inner);
-        let directory = tempfile::tempdir().expect("a directory");
-        let urls = NAMES
-            .map(|name| (name, [(); 2].map(|()| format!("http://127.0.0.1:{}", ports::free()))));
-        let all: Vec<String> =
-            urls.iter().map(|(name, [peers, _])| format!("{name}={peers}")).collect();
-        let members = urls.iter().map(|(name, [peers, clients])| {
-            let log = std::fs::File::create(directory.path().join(format!("{name}.log")))
-                .expect("it is new");
-            let mut command = Command::new(server);
-            command
-                .args(["--name", name, "--initial-cluster", &all.join(",")])
-                .arg("--data-dir")
-                .arg(directory.path().join(name));
-            command.args(["--listen-peer-urls", peers, "--initial-advertise-peer-urls", peers]);
-            command.args(["--listen-client-urls", clients, "--advertise-client-urls", clients]);
-            command
-                .stdin(Stdio::null())
-                .stdout(log.try_clone().expect("a second handle"))
-                .stderr(log);
-            (*name, command.spawn().expect("it starts"))
-        });
-        let members = members.collect();
-        Self {
-            members,
-            endpoints: urls.map(|(_, [_, clients])| clients).join(","),
-            directory,
-            _serial: serial,
+        let mut members = cluster::Cluster::prepare(NAMES.len(), &[]);
+        for (member, name) in members.members.iter_mut().zip(NAMES) {
+            member.name = name.into();
+            member.binary = server.into();
         }
+        members.initial_cluster = members.peers();
+        members.start_all();
+        Self { endpoints: members.endpoints().join(","), members, _serial: serial }
     }
 
     /// Returns the exit code and combined output of `rusd status`.
@@ -95,7 +64,7 @@ impl Cluster {
             assert!(
                 Instant::now() < deadline,
                 "timed out waiting for {what}, logs are in {:?}: {report:#}",
-                self.directory.path()
+                self.members.root()
             );
         }
     }
@@ -138,7 +107,7 @@ impl Cluster {
 
     /// Runs a suggested command verbatim in a shell.
     pub fn run_suggested(&self, command: &str) {
-        let bin = self.directory.path().join("bin");
+        let bin = self.members.root().join("bin");
         std::fs::create_dir_all(&bin).expect("it is ours");
         std::os::unix::fs::symlink(rusd(), bin.join("rusd")).expect("it is new");
         let path = format!("{}:{}", bin.display(), std::env::var("PATH").unwrap_or_default());
@@ -148,32 +117,5 @@ impl Cluster {
             .output()
             .expect("there is a shell");
         assert!(output.status.success(), "{command}: {}", String::from_utf8_lossy(&output.stderr));
-    }
-
-    fn member(&mut self, name: &str) -> &mut Child {
-        &mut self
-            .members
-            .iter_mut()
-            .find(|(known, _)| *known == name)
-            .expect("it is one of three")
-            .1
-    }
-
-    pub fn kill(&mut self, name: &str) {
-        let member = self.member(name);
-        member.kill().expect("it runs");
-        member.wait().expect("it has exited");
-    }
-
-    /// Freezes a member with SIGSTOP, so that it accepts connections but never responds.
-    pub fn stop(&mut self, name: &str) {
-        let member = self.member(name).id().to_string();
-        assert!(
-            Command::new("kill")
-                .args(["-STOP", &member])
-                .status()
-                .expect("there is kill")
-                .success()
-        );
     }
 }

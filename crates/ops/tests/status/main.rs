@@ -76,7 +76,7 @@ fn scenario(server: &Path, program: &str) {
     cluster.run_suggested(&next);
     cluster.until("recovery after the suggested command", |report| report["is_well"] == true);
 
-    cluster.kill("c");
+    cluster.members.kill(2);
     let down = cluster.until("a dead member", |report| {
         report["has_majority"] == true && names(report) == ["member_down"]
     });
@@ -89,7 +89,7 @@ fn scenario(server: &Path, program: &str) {
         "{down}"
     );
 
-    cluster.stop("b");
+    cluster.members.stop(1);
     let lost = cluster.until("quorum loss", |report| {
         names(report) == ["no_majority", "member_down", "member_down"]
     });
