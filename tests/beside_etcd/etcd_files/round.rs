@@ -124,14 +124,12 @@ async fn data_go_there_and_back_unchanged() {
     round_trip(3000).await;
 }
 
-/// `DOOR_KEYS` sets the number of keys.
+/// `KEYS` sets the number of keys.
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "takes minutes"]
 async fn a_million_keys_go_there_and_back_unchanged() {
-    round_trip(
-        std::env::var("DOOR_KEYS").ok().and_then(|keys| keys.parse().ok()).unwrap_or(1_000_000),
-    )
-    .await;
+    round_trip(std::env::var("KEYS").ok().and_then(|keys| keys.parse().ok()).unwrap_or(1_000_000))
+        .await;
 }
 
 /// Kubernetes needs monotonic revisions, and stale caches must be invalidated.

@@ -334,8 +334,16 @@ fn prefix(part: &inspect::Prefix, was: Option<u64>, window_millis: u64, seconds:
     }
 }
 
-/// Requests, writes, bytes written, bytes sent, watchers, late events, rejections.
-type Counters = [u64; 7];
+#[derive(Clone, Copy, Default)]
+struct Counters {
+    calls: u64,
+    writes: u64,
+    written_bytes: u64,
+    sent_bytes: u64,
+    watchers: u64,
+    late_events: u64,
+    refused: u64,
+}
 
 /// Sums each client's counters across members.
 fn sums<'a>(
@@ -343,18 +351,14 @@ fn sums<'a>(
 ) -> HashMap<(&'a str, &'a str), Counters> {
     let mut sums: HashMap<(&str, &str), Counters> = HashMap::new();
     for client in responses.flat_map(|response| &response.clients) {
-        let (sent, late) = (client.sent_bytes, client.late_events);
-        let more = [
-            client.calls,
-            client.writes,
-            client.written_bytes,
-            sent,
-            client.watchers,
-            late,
-            client.refused,
-        ];
         let sum = sums.entry((&client.host[..], &client.user[..])).or_default();
-        sum.iter_mut().zip(more).for_each(|(sum, more)| *sum += more);
+        sum.calls += client.calls;
+        sum.writes += client.writes;
+        sum.written_bytes += client.written_bytes;
+        sum.sent_bytes += client.sent_bytes;
+        sum.watchers += client.watchers;
+        sum.late_events += client.late_events;
+        sum.refused += client.refused;
     }
     sums
 }
@@ -379,21 +383,20 @@ fn clients(before: Option<&Observation>, now: &Observation, seconds: f64) -> Vec
     let rows = sums(now.members.iter().filter_map(|seen| seen.clients.as_ref())).into_iter().map(
         |((host, user), counters)| {
             let was = was.get(&(host, user)).copied().unwrap_or_default();
-            let grown =
-                |place: usize| rate(counters[place].saturating_sub(was[place]) as f64, seconds);
+            let grown = |now: u64, was: u64| rate(now.saturating_sub(was) as f64, seconds);
             let asks = asks.get(&(host, user)).map_or(&[][..], Vec::as_slice);
             ClientRow {
                 client: if host.is_empty() { "other".into() } else { host.to_owned() },
                 user: user.to_owned(),
-                calls_per_second: grown(0),
-                writes_per_second: grown(1),
-                written_bytes_per_second: grown(2),
-                sent_bytes_per_second: grown(3),
-                watchers: counters[4],
-                written_bytes: counters[2],
-                late_events: counters[5],
-                refused_per_second: grown(6),
-                refused: counters[6],
+                calls_per_second: grown(counters.calls, was.calls),
+                writes_per_second: grown(counters.writes, was.writes),
+                written_bytes_per_second: grown(counters.written_bytes, was.written_bytes),
+                sent_bytes_per_second: grown(counters.sent_bytes, was.sent_bytes),
+                watchers: counters.watchers,
+                written_bytes: counters.written_bytes,
+                late_events: counters.late_events,
+                refused_per_second: grown(counters.refused, was.refused),
+                refused: counters.refused,
                 asks_for: asks
                     .iter()
                     .map(|ask| format!("{} {}*", ask.method, printable(&ask.prefix)))

@@ -90,7 +90,7 @@ async fn write(cluster: &Cluster, plan: &Plan<'_>, schedule: &Schedule<'_>) -> O
             sleep(pause).await;
         }
         pause = WAVE_PAUSE + PAUSE_PER_OBJECT.mul_f64(wave.len() as f64);
-        let ranks = wave.chunk_by(|one, other| one.0.family.0 == other.0.family.0);
+        let ranks = wave.chunk_by(|(one, ..), (other, ..)| one.root_rank == other.root_rank);
         let batches = ranks.flat_map(|steps| steps.chunks(BATCH_OBJECTS));
         for round in batches.flat_map(|steps| rounds(plan.graph, steps)) {
             let mut commits = stream::iter(round).map(commit).buffer_unordered(MAX_IN_FLIGHT);

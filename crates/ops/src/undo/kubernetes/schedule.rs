@@ -60,7 +60,8 @@ pub struct Position {
     /// A pause separates two waves.
     pub wave: (Stage, usize),
     /// The rank and the index of the topmost owner.
-    pub family: (u8, usize),
+    pub root_rank: u8,
+    root_index: usize,
     depth: usize,
     rank: u8,
 }
@@ -235,9 +236,14 @@ impl<'a> Schedule<'a> {
                 Some(Position { depth: position.depth + 1, rank, ..position })
             };
             let position = graph.dependencies(index).filter_map(after).max();
-            let position = position
-                .filter(|position| position.wave.0 >= stage)
-                .unwrap_or(Position { wave: (stage, 0), family: (rank, index), depth: 0, rank });
+            let position =
+                position.filter(|position| position.wave.0 >= stage).unwrap_or(Position {
+                    wave: (stage, 0),
+                    root_rank: rank,
+                    root_index: index,
+                    depth: 0,
+                    rank,
+                });
             has_race |= position.wave.1 > 0
                 || object.is_encrypted()
                 || (self.is_exposed(index) && !self.is_renewed(index));
