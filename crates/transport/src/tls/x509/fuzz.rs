@@ -159,8 +159,11 @@ fn fuzz_chains_against_go() {
         let (Ok(chain), Ok(roots)) = (parse(&sent), parse(&trusted)) else { return false };
         let Some((leaf, rest)) = chain.split_first() else { return false };
         let name = Some(&*host).filter(|host| !host.is_empty());
+        // rusd ignores such bits. Go rejects the addresses of the network that sort before them.
+        let mut constraints = chain.iter().chain(&roots).flat_map(|it| &it.name_constraints);
+        let is_comparable = !constraints.any(|it| it.has_host_bits());
         let is_accepted = verify(leaf, rest, &Roots::new(roots), name, NOW_SECS).is_ok();
-        if is_accepted {
+        if is_accepted && is_comparable {
             go.assert_accepts(&host, &sent, &trusted);
         }
         is_accepted

@@ -201,3 +201,15 @@ fn host_of(uri: &UrlParts) -> Option<&str> {
     let is_name = !host.is_empty() && !host.contains([':', ']']) && host.parse::<IpAddr>().is_err();
     is_name.then_some(host)
 }
+
+#[cfg(test)]
+impl NameConstraints {
+    /// Whether a permitted network has bits outside its mask, like 10.0.0.5/8.
+    pub fn has_host_bits(&self) -> bool {
+        self.permitted.networks.iter().any(|pair| match *pair {
+            (IpAddr::V4(network), IpAddr::V4(mask)) => network & mask != network,
+            (IpAddr::V6(network), IpAddr::V6(mask)) => network & mask != network,
+            _ => false,
+        })
+    }
+}
