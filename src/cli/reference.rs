@@ -22,7 +22,8 @@ const MEMBER_FLAGS: &str = "
 
 fn page() -> String {
     let mut commands = Vec::new();
-    for command in super::visible_command().get_subcommands() {
+    // Also those that the help hides, because only pods run them.
+    for command in super::subcommands() {
         let declared = match command.get_name() {
             "ctl" => &rusd_ctl::native::ETCDCTL,
             "utl" => rusd_ctl::utl::declaration::<LocalFiles>(),
