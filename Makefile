@@ -1,4 +1,4 @@
-# Everything a developer or CI runs. `make help` lists the targets.
+# Everything a developer or CI runs. `make help` lists the main targets.
 
 .PHONY: help build build-quick test verify fix tools single-node multi-node fault fault-stories crash-sweep clean
 MINUTES ?= 10
@@ -21,13 +21,23 @@ other_tests = $(filter-out $(quick_tests),$(basename $(notdir $(test_roots:/main
 RUST_TEST_THREADS ?= $(shell expr $$(nproc 2>/dev/null || getconf _NPROCESSORS_ONLN) + 1)
 export RUST_TEST_THREADS
 
-help: ## list the targets
-	@grep -hE '^[a-z0-9-]+:.*##' $(MAKEFILE_LIST) | sed -E 's/^([a-z0-9-]+):.*## /\1\t/' | expand -t 14
+# `##` describes a main target, and `#` any other.
+list_targets = sed -nE 's/^([a-z0-9-]+):[^\#]* \#{$(1)} /\1	/p' $(MAKEFILE_LIST) | expand -t 18
+
+.PHONY: help-all debug
+help: ## list the main targets; help-all adds the rest
+	@$(call list_targets,2)
+
+help-all: help
+	@echo; $(call list_targets,1)
+
+debug: ## an unoptimized binary, target/debug/rusd, which the tests reuse
+	$(debug_build)
 
 build: ## the release binary, target/release/rusd
 	$(CARGO) build --release --bin rusd
 
-build-quick: ## the same, slightly slower at run time, but much faster to rebuild
+build-quick: # the same, slightly slower at run time, but much faster to rebuild
 	$(CARGO) build --release --bin rusd --config .cargo/quick.toml
 
 test: ## tier 1: every service, failover and the store; needs only Rust and a C compiler
@@ -37,7 +47,7 @@ test: ## tier 1: every service, failover and the store; needs only Rust and a C 
 test-all: test ## tier 2: also the tests that need etcd, root or time; lists those that it skips
 	$(MAKE) test-rest
 
-test-rest: tools ## only what test-all adds to test
+test-rest: tools # only what test-all adds to test
 	@mkdir -p target && rm -f $(skipped)
 	export RUSD_SKIPPED=$(skipped); code=0; \
 		$(cargo_test) --lib --bins $(other_tests:%=--test %) || code=$$?; \
@@ -52,7 +62,7 @@ unit: ## the unit tests of test-all that need no tools; ONLY=lease selects by na
 release-check: ## tier 3: every long suite in turn, with one table of results; resumes, and needs root; BUDGET=120 minutes, ONLY=k8s,upgrade selects
 	scripts/release-check.sh $(subst $(comma), ,$(ONLY))
 
-fault-stories: ## one scenario for each kind of fault on real processes: about three minutes
+fault-stories: # one scenario for each kind of fault on real processes: about three minutes
 	$(cargo_test) --test faults fault:: -- --include-ignored
 
 verify: ## formatting, lints for Rust, shell and Go, rustdoc, workflows
@@ -63,13 +73,13 @@ verify: ## formatting, lints for Rust, shell and Go, rustdoc, workflows
 	@if ls .github/workflows/*.yml >/dev/null 2>&1; then tools/build.sh actionlint && tools/bin/actionlint; fi
 
 .PHONY: check-macos deny outside-crate
-check-macos: ## type-check for macOS, on Linux
+check-macos: # type-check for macOS, on Linux
 	scripts/check-macos.sh
 
-deny: ## advisories, licenses and sources of the dependencies; needs cargo-deny
+deny: # advisories, licenses and sources of the dependencies; needs cargo-deny
 	$(CARGO) deny --locked check
 
-outside-crate: ## a crate outside the workspace embeds a cluster, through a git dependency
+outside-crate: # a crate outside the workspace embeds a cluster, through a git dependency
 	scripts/outside-crate.sh
 
 fix: ## format, and apply what clippy can fix
@@ -81,11 +91,11 @@ tools: ## the real etcd tools, built into tools/bin, MinIO and Azurite
 	-tools/minio.sh
 	-tools/azurite.sh
 
-single-node: ## smoke test of a single member on the default ports
+single-node: # smoke test of a single member on the default ports
 	tools/build.sh etcdctl
 	scripts/single-node-test.sh
 
-multi-node: ## the validation plan T1..T14 on real processes
+multi-node: # the validation plan T1..T14 on real processes
 	tools/build.sh etcdctl grpcurl
 	scripts/multi-node-test.sh
 
@@ -98,12 +108,12 @@ ui: ## lint the web UI and test it in a real browser; KEYS sets the store size
 	scripts/ui-test.sh
 
 .PHONY: screenshot
-screenshot: build ## docs/ui.png from a real cluster after five minutes of load
+screenshot: build # docs/ui.png from a real cluster after five minutes of load
 	cd tests/ui && npm ci --no-audit --no-fund --loglevel=error
 	RUSD_BIN=target/release/rusd node tests/ui/screenshot.js
 
 .PHONY: alerts
-alerts: ## test docs/alerts.yml with promtool on real members' metrics; the first build takes minutes
+alerts: # test docs/alerts.yml with promtool on real members' metrics; the first build takes minutes
 	scripts/alerts-test.sh
 
 .PHONY: k8s
@@ -111,7 +121,7 @@ k8s: ## a real Kubernetes apiserver on 1 and 3 members, which are killed under w
 	scripts/k8s-test.sh
 
 .PHONY: releases upgrade
-releases: ## the older builds of rusd and etcd that `make upgrade` runs; the first time takes minutes
+releases: # the older builds of rusd and etcd that `make upgrade` runs; the first time takes minutes
 	tools/build.sh etcdctl former-etcd former-etcdutl
 	scripts/last-release.sh || [ $$? -eq 3 ]
 	[ -n "$(LAST_ONLY)" ] || for commit in $$(sed -n 's/^const BEFORE_.*"\(.*\)";/\1/p' tests/beside_etcd/etcd_files/upgrade.rs); do \
@@ -125,18 +135,23 @@ mixed: ## the canary and `rusd to-etcd` against etcd 3.5, 3.6 and 3.7; the full 
 	tools/build.sh etcdctl etcdutl bbolt etcd former-etcd oldest-etcd
 	$(cargo_test) --test beside_etcd -- --include-ignored mixed:: etcd_files::preflight etcd_files::tail
 
+.PHONY: large-files
+large-files: # etcd compacts the databases that rusd writes, and KEYS=1000000 go to rusd and back
+	tools/build.sh etcdctl etcdutl bbolt etcd
+	$(cargo_test) --test files --test beside_etcd -- --ignored compactions_at_every_edge a_million_keys
+
 .PHONY: envelope envelope-corners
 envelope: build ## etcd and rusd with slow networks, disks and CPUs, into docs/envelope.md; ONLY='rtt-*' prints some cells; needs root
 	tools/build.sh etcd envelope
 	tools/bin/envelope $(if $(ONLY),-only '$(ONLY)',-out docs/envelope.md) $(if $(SEED),-seed $(SEED))
 
-envelope-corners: ## four cells of that on a debug build, in about two minutes; skipped without root
+envelope-corners: # four cells of that on a debug build, in about two minutes; skipped without root
 	$(debug_build)
 	tools/build.sh etcd envelope
 	tools/bin/envelope -corners -rusd target/debug/rusd $(if $(SEED),-seed $(SEED))
 
 .PHONY: model
-model: ## the model of cluster identity and membership, with EVENTS more faults than in `make test-all`
+model: # the model of cluster identity and membership, with EVENTS more faults than in `make test-all`
 	MODEL_EVENTS=$(or $(EVENTS),1) $(cargo_test) --test model -- --nocapture
 
 .PHONY: etcd-tests
@@ -144,7 +159,7 @@ etcd-tests: build ## etcd's own end-to-end tests, see docs/etcd-tests.md; ONLY=T
 	scripts/etcd-tests.sh $(ONLY)
 
 .PHONY: keep-store
-keep-store: ## after each release: save its store and continuous backup, which all later releases must open, in tests/beside_etcd/etcd_files/stores
+keep-store: # after each release: save its store and continuous backup, which all later releases must open, in tests/beside_etcd/etcd_files/stores
 	RUSD_BIN=$$(scripts/last-release.sh) $(cargo_test) --test beside_etcd -- --ignored --exact etcd_files::kept::keep_a_store
 	scripts/released-api.py . >tests/tidy/generated/released_api.rs
 
@@ -153,7 +168,7 @@ fuzz: ## fuzz the client and peer APIs for MINUTES; SEED repeats a run
 	FUZZ_SECONDS=$$(($(MINUTES) * 60)) $(cargo_test) --test member fuzz:: -- --nocapture --test-threads=8
 
 .PHONY: fuzz-parsers
-fuzz-parsers: ## fuzz each parser that faces a network for MINUTES, guided by coverage; ONLY=json selects
+fuzz-parsers: # fuzz each parser that faces a network for MINUTES, guided by coverage; ONLY=json selects
 	tools/build.sh gorules
 	scripts/fuzz-parsers.sh $$(($(MINUTES) * 60)) $(ONLY)
 
@@ -180,40 +195,40 @@ bench: build ## etcd and rusd side by side, with targets: ONLY=k8s,put ROUNDS=3 
 	$(bench_tools)
 	tools/bin/bench -rounds $(ROUNDS) -only "$(ONLY)" $(bench_flags)
 
-bench-publish: build ## measure and write docs/benchmarks.md and the README's figures, in about 14 minutes on a quiet machine; ONLY= measures some rows again
+bench-publish: build # measure and write docs/benchmarks.md and the README's figures, in about 14 minutes on a quiet machine; ONLY= measures some rows again
 	$(bench_tools)
 	tools/bin/bench -publish -rounds $(ROUNDS) -only "$(ONLY)" $(bench_flags)
 
-bench-scale: build ## each operation with PODS=150000 may take 12 times as long as with a tenth; RUSD_ONLY=1 omits etcd, BUMP=1 starts beyond revision 2^32
+bench-scale: build # each operation with PODS=150000 may take 12 times as long as with a tenth; RUSD_ONLY=1 omits etcd, BUMP=1 starts beyond revision 2^32
 	$(bench_tools)
 	tools/bin/bench -rounds $(ROUNDS) -only scale $(bench_flags) $(if $(RUSD_ONLY),-rusd-only) $(if $(BUMP),-bump-revision)
 
-bench-quick: build ## the main workloads with small values, in less than three minutes; BEFORE=path adds an earlier rusd
+bench-quick: build # the main workloads with small values, in less than three minutes; BEFORE=path adds an earlier rusd
 	$(bench_tools)
 	tools/bin/bench -quick $(bench_flags)
 
-bench-smoke: ## smoke test of the benchmark on a debug build, and its unit tests; takes seconds
+bench-smoke: # smoke test of the benchmark on a debug build, and its unit tests; takes seconds
 	$(debug_build)
 	$(bench_tools)
 	cd tools/bench && CGO_ENABLED=0 go test -trimpath -count=1 ./...
 	tools/bin/bench -smoke -rusd target/debug/rusd
 
-bench-micro: build ## criterion micro-benches of the storage
+bench-micro: build # criterion micro-benches of the storage
 	$(CARGO) bench --bench storage --features micro-benchmarks
 	$(bench_tools)
 	tools/bin/bench -micro target/criterion
 
-timeline: build ## latency breakdown of a single put; needs root and perf
+timeline: build # latency breakdown of a single put; needs root and perf
 	scripts/put-timeline.sh
 
-small-machine: build ## soak test for memory growth: the load of a small Kubernetes for an hour in 1 GB; needs root
+small-machine: build # soak test for memory growth: the load of a small Kubernetes for an hour in 1 GB; needs root
 	scripts/small-machine.sh
 
-bench-list: ## list the workloads that ONLY can select
+bench-list: # list the workloads that ONLY can select
 	tools/build.sh bench
 	tools/bin/bench -list
 
-crash-sweep: ## every crash point, flipped bit and corrupt sector of small stores: hours; PART=3/20 does a part
+crash-sweep: # every crash point, flipped bit and corrupt sector of small stores: hours; PART=3/20 does a part
 	RUSD_SWEEP=full RUSD_PART=$(PART) $(CARGO) test --release -p rusd-storage --test crash_sweep -- --nocapture --test-threads=1
 
 .PHONY: package package-test

@@ -22,6 +22,7 @@ declare -A arguments=(
     [k8s]="k8s"
     [upgrade]="upgrade"
     [mixed]="mixed"
+    [large-files]="large-files"
     [fault-stories]="fault-stories"
     [fault]="fault MINUTES="
     [sim]="build sim RUSD_BIN=target/release/rusd MINUTES="
@@ -45,7 +46,7 @@ declare -A builds=(
     [packages]="scripts/package-build.sh ${ARCH:-}"
     [envelope]="make build"
 )
-[ $# -gt 0 ] || set -- etcd-tests outside-crate k8s upgrade mixed fault-stories fault sim compare fuzz fuzz-parsers crash-sweep model alerts packages envelope
+[ $# -gt 0 ] || set -- etcd-tests outside-crate k8s upgrade mixed large-files fault-stories fault sim compare fuzz fuzz-parsers crash-sweep model alerts packages envelope
 fixed=() randomized=()
 for suite in "$@"; do
     [ -n "${arguments[$suite]:-}" ] || { echo "$0: unknown suite '$suite'; choose from: ${!arguments[*]}" >&2; exit 2; }
