@@ -5,7 +5,7 @@
 //! |---|---|---|
 //! | `hold.rs` | all members | holds what is not uploaded, up to a cap |
 //! | `times.rs` | all members | samples when entries are applied |
-//! | `takeover.rs` | a new leader | finds the timeline to continue, or starts one |
+//! | `resume.rs` | a new leader | finds the timeline to continue, or starts one |
 //! | `uploader.rs` | the leader | uploads segments |
 //! | `history.rs` | all members | cuts a segment from this member's history |
 //! | `supply.rs` | followers | uploads what the leader has given up |
@@ -18,9 +18,9 @@
 mod bases;
 mod history;
 mod hold;
+mod resume;
 mod status;
 mod supply;
-mod takeover;
 mod times;
 mod uploader;
 mod verifier;
@@ -65,7 +65,7 @@ async fn lead(server: &Arc<Server>, config: &ContinuousConfig) {
             }
         };
         let tenure = async {
-            let uploader = takeover::run(server, config, leadership.1).await;
+            let uploader = resume::run(server, config, leadership.1).await;
             tokio::join!(uploader.run(), bases::run(&uploader));
         };
         tokio::select! {
