@@ -287,6 +287,22 @@ groups:
         annotations:
           summary: etcd members hold different histories.
           description: '{{ $value }} peers of {{ $labels.instance }} of {{ $labels.job }} hold another history. Clients may see different data.'
+      - alert: rusdWritesStalled
+        expr: rusd_writes_stalled{job=~".*etcd.*"} > 0
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: etcd has a leader, but writes do not commit.
+          description: 'Writes through {{ $labels.instance }} of {{ $labels.job }} are stalled. Its log has the cause.'
+      - alert: rusdScrubFindsDamage
+        expr: rusd_scrub_failing{job=~".*etcd.*"} > 0 or increase(rusd_scrub_rewritten_files_total{job=~".*etcd.*"}[1h]) > 2
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: etcd's files are damaged repeatedly, or cannot be verified.
+          description: 'The log of {{ $labels.instance }} of {{ $labels.job }} names the files.'
       - alert: rusdCertificateEnds
         expr: rusd_certificate_expiry_seconds{job=~".*etcd.*"} < 14 * 24 * 60 * 60
         for: 10m

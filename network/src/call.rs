@@ -58,6 +58,7 @@ impl PeerLinks {
         };
         response.map(Response::into_inner).map_err(|status| {
             self.record_failure(id, &status);
+            self.reconnect_if_damaged(id, purpose, &status);
             CallError::Failed(Box::new(status))
         })
     }

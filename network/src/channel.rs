@@ -10,7 +10,7 @@ use crate::peer_admission::{self, Fenced};
 use crate::route::{self, Closer, Route};
 use crate::timeouts::Timeouts;
 use crate::transfer::InterruptedSends;
-use crate::{Caller, MembershipView, PeerMetrics, caller};
+use crate::{Caller, MembershipView, PeerMetrics, caller, checksum};
 use parking_lot::{Mutex, RwLock};
 use rusd_storage::measure::Counter;
 use rusd_storage::progress::ProgressTracker;
@@ -22,6 +22,7 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed};
 use std::sync::{Arc, OnceLock};
 use tokio::runtime::Handle;
 use tokio::sync::watch;
+use tonic::Code;
 use tonic::metadata::{Ascii, MetadataValue};
 
 pub use crate::route::{Client, TrafficClass};
@@ -108,8 +109,9 @@ impl PeerTable {
     }
 }
 
-/// The encoded [`Caller`] and its cache key: the roster's generation and this member's identity.
-type CachedHeader = ((u64, Caller), MetadataValue<Ascii>);
+/// The encoded [`Caller`] with its checksum, and their cache key: the roster's generation and this
+/// member's identity.
+type CachedHeader = ((u64, Caller), [MetadataValue<Ascii>; 2]);
 
 /// State shared by all peer connections of this member.
 pub struct PeerLinks {
@@ -149,7 +151,8 @@ pub struct PeerLinks {
     /// The runtime that serves clients. Connections for reads run there.
     client_runtime: Handle,
     open: Mutex<HashMap<(u64, TrafficClass), Arc<Route>>>,
-    closers: Mutex<HashMap<u64, Closer>>,
+    closers: Mutex<HashMap<(u64, TrafficClass), Closer>>,
+    pub(crate) unchecked_peers: AtomicUsize,
     headers: Mutex<HashMap<u64, CachedHeader>>,
     metrics: RwLock<HashMap<u64, Arc<PeerMetrics>>>,
     acknowledged: Mutex<HashMap<u64, Arc<Mutex<Acknowledged>>>>,
@@ -188,6 +191,7 @@ impl PeerLinks {
             client_runtime,
             open: Mutex::default(),
             closers: Mutex::default(),
+            unchecked_peers: AtomicUsize::new(0),
             headers: Mutex::default(),
             metrics: RwLock::default(),
             acknowledged: Mutex::default(),
@@ -223,7 +227,7 @@ impl PeerLinks {
             urls.clone(),
             purpose,
             self.timeouts,
-            self.closer(id),
+            self.closer(id, purpose),
             self.metrics(id),
         );
         let route = Arc::new(Route::new(urls, dialed));
@@ -231,8 +235,8 @@ impl PeerLinks {
         Ok(route)
     }
 
-    pub(crate) fn closer(&self, id: u64) -> Closer {
-        self.closers.lock().entry(id).or_default().clone()
+    pub(crate) fn closer(&self, id: u64, class: TrafficClass) -> Closer {
+        self.closers.lock().entry((id, class)).or_default().clone()
     }
 
     /// Whether a member keeps a stream open to this one, as no process does that has exited.
@@ -243,9 +247,37 @@ impl PeerLinks {
 
     /// Closes all connections to a member. The next request reconnects.
     pub(crate) fn disconnect(&self, id: u64) {
-        if let Some(closer) = self.closers.lock().get(&id) {
+        for class in TrafficClass::ALL {
+            self.reconnect(id, class);
+        }
+    }
+
+    /// Closes one connection to a member. The next request opens another.
+    pub fn reconnect(&self, id: u64, class: TrafficClass) {
+        if let Some(closer) = self.closers.lock().get(&(id, class)) {
             std::mem::take(&mut *closer.lock()).cancel();
         }
+    }
+
+    /// Reconnects after a status that damage may have caused. HTTP/2 sends a header only once, so a
+    /// damaged one would fail all later calls too.
+    pub(crate) fn reconnect_if_damaged(
+        &self,
+        id: u64,
+        class: TrafficClass,
+        status: &tonic::Status,
+    ) {
+        use Code::{Cancelled, DataLoss, Internal, Unauthenticated, Unknown};
+        if std::error::Error::source(status).is_none()
+            && matches!(status.code(), DataLoss | Unauthenticated | Internal | Unknown | Cancelled)
+        {
+            self.reconnect(id, class);
+        }
+    }
+
+    /// Whether a member was last seen with a release that verifies no checksums.
+    pub fn has_unchecked_peer(&self) -> bool {
+        self.unchecked_peers.load(Relaxed) > 0
     }
 
     /// Drops the channels to outdated URLs. Otherwise an idle connection would stay at a member's
@@ -270,11 +302,13 @@ impl PeerLinks {
     /// Builds a request with the identity header.
     pub fn request<T>(&self, target: u64, message: T) -> tonic::Request<T> {
         let mut request = tonic::Request::new(message);
-        request.metadata_mut().insert(caller::KEY, self.header(target));
+        let [sum, header] = self.header(target);
+        request.metadata_mut().insert(caller::KEY, header);
+        request.metadata_mut().insert(checksum::KEY, sum);
         request
     }
 
-    fn header(&self, target: u64) -> MetadataValue<Ascii> {
+    fn header(&self, target: u64) -> [MetadataValue<Ascii>; 2] {
         let generation = self.roster.generation();
         let me = self.me();
         let cache_key = (generation, me);
@@ -289,6 +323,7 @@ impl PeerLinks {
                         0
                     };
                 let value = Caller { target_id: target, target_data_dir_id, ..me }.to_value();
+                let value = [checksum::of_metadata(&value), value];
                 headers.insert(target, (cache_key, value.clone()));
                 value
             }

@@ -202,6 +202,10 @@ impl RaftNetworkV2<TypeConfig> for Connection {
             let Some(mut first) = input.next().await else {
                 return Ok(Box::pin(stream::empty()) as BoxStream<'s, _>);
             };
+            // Any message would delay the followers' election.
+            if self.links.contact.gives_way.load(Relaxed) {
+                return Err(unreachable("this leader gives way"));
+            }
             if self.common_log(&first).await?.trim(&mut first) {
                 return Ok(Box::pin(stream::once(future::ready(Ok(Ok(first.prev_log_id)))))
                     as BoxStream<'s, _>);
@@ -248,6 +252,7 @@ impl RaftNetworkV2<TypeConfig> for Connection {
                 Err(status) => {
                     metrics.outcome(false);
                     links.record_failure(target, &status);
+                    links.reconnect_if_damaged(target, TrafficClass::Append, &status);
                     Err(unreachable(status))
                 }
             });
@@ -331,6 +336,7 @@ impl RaftNetworkV2<TypeConfig> for Connection {
             }
             Err(status) => {
                 self.links.record_failure(self.target, &status);
+                self.links.reconnect_if_damaged(self.target, self.purpose, &status);
                 let remote_peer_id = format!("{:x}", self.target);
                 tracing::warn!(
                     remote_peer_id,

@@ -51,4 +51,6 @@ pub struct ElectionContact {
     pub has_yielded: AtomicBool,
     /// A voter with a longer log has rejected this member since its last campaign.
     pub is_behind: AtomicBool,
+    /// This member could not replicate as the leader, and lets the others elect one of theirs.
+    pub gives_way: AtomicBool,
 }

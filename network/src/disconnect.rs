@@ -34,7 +34,7 @@ impl<I: AsyncRead + Unpin> AsyncRead for Closable<I> {
         ready!(self.closed.as_mut().poll(cx));
         Poll::Ready(Err(io::Error::new(
             io::ErrorKind::TimedOut,
-            "the member does not respond to pings",
+            "the member does not respond to pings, or the connection is stalled or damaged",
         )))
     }
 }

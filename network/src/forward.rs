@@ -2,7 +2,8 @@
 //!
 //! Proposals wait in a bounded queue (backpressure). The stream to the current leader dequeues only
 //! once it is open, so a queued proposal can still go to the next leader. A dequeued proposal is
-//! never resent from here, because only a rejection proves that it wasn't appended.
+//! never resent from here, because only a rejection proves that it wasn't appended. The leader
+//! stops reading at a damaged batch, and so rejects all proposals from there on.
 //!
 //! The queue and the batches are bounded in count and in bytes. A large proposal gets its own
 //! batch, so that every valid proposal gets through, however much else is queued.
@@ -10,6 +11,7 @@
 use crate::channel::{PeerLinks, TrafficClass};
 use crate::pb;
 use futures::{Stream, StreamExt, stream};
+use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{Mutex, OwnedMutexGuard, OwnedSemaphorePermit, Semaphore, mpsc, oneshot, watch};
@@ -53,6 +55,22 @@ struct Queue {
     queued: mpsc::Receiver<Queued>,
     /// A dequeued proposal that didn't fit into the last batch.
     next: Option<Queued>,
+}
+
+/// The batch number and the sequence of the latest proposals on one stream.
+#[derive(Default)]
+struct SentProposals(parking_lot::Mutex<VecDeque<(u64, u64)>>);
+
+impl SentProposals {
+    /// Numbers a batch, and remembers its proposals.
+    fn request(&self, proposals: Vec<pb::ForwardedProposal>) -> pb::ForwardRequest {
+        let mut sent = self.0.lock();
+        let number = sent.back().map_or(1, |(last, _)| last + 1);
+        let forgotten = (sent.len() + proposals.len()).saturating_sub(MAX_QUEUED_PROPOSALS);
+        sent.drain(..forgotten);
+        sent.extend(proposals.iter().map(|proposal| (number, proposal.sequence)));
+        pb::ForwardRequest { proposals, number }
+    }
 }
 
 impl Queue {
@@ -166,6 +184,17 @@ impl ForwardTask {
         }
     }
 
+    /// Has the proposals after batch `last_read` sent again. Their stream must be closed.
+    async fn reject_unread(&self, leader: u64, sent: &SentProposals, last_read: u64) {
+        self.links.reconnect(leader, TrafficClass::Forward);
+        // The stream holds the queue until it has taken its last batch.
+        drop(tokio::time::timeout(RETRY_DELAY, self.queue.lock()).await);
+        let sent = std::mem::take(&mut *sent.0.lock());
+        for (_, sequence) in sent.into_iter().filter(|(number, _)| *number > last_read) {
+            self.refusals.refused(sequence, pb::Refusal::NotLeader, leader);
+        }
+    }
+
     /// Keeps a stream open to `leader`. Returns false when it breaks, and true when the leader or
     /// the route to it changes.
     async fn serve(&mut self, leader: u64) -> bool {
@@ -174,7 +203,16 @@ impl ForwardTask {
         let end = CancellationToken::new();
         let close_guard = end.clone().drop_guard();
         let (open_gate, gate) = oneshot::channel();
-        let request = self.links.request(leader, batches(self.queue.clone(), gate, end));
+        let metrics = self.links.metrics(leader);
+        let sent = Arc::new(SentProposals::default());
+        let batches = batches(self.queue.clone(), gate, end).map({
+            let sent = sent.clone();
+            move |proposals| {
+                metrics.sent_proposals.add(proposals.len() as u64);
+                sent.request(proposals)
+            }
+        });
+        let request = self.links.request(leader, batches);
         // Opening may queue behind an earlier stream's data, and fails with the connection.
         let opened = client.forward(request);
         let mut responses = match tokio::select! {
@@ -185,6 +223,7 @@ impl ForwardTask {
             Ok(response) => response.into_inner(),
             Err(status) => {
                 self.links.record_failure(leader, &status);
+                self.links.reconnect_if_damaged(leader, TrafficClass::Forward, &status);
                 return false;
             }
         };
@@ -202,6 +241,11 @@ impl ForwardTask {
                 }
             };
             match answer {
+                Some(Ok(pb::ForwardResponse { damaged_after: Some(last_read), .. })) => {
+                    drop((close_guard, responses));
+                    self.reject_unread(leader, &sent, last_read).await;
+                    return false;
+                }
                 Some(Ok(message)) => {
                     for refusal in message.refusals {
                         self.refusals.refused(refusal.sequence, refusal.refusal(), refusal.leader);
@@ -229,7 +273,7 @@ fn batches(
     queue: Arc<Mutex<Queue>>,
     gate: oneshot::Receiver<()>,
     end: CancellationToken,
-) -> impl Stream<Item = pb::ForwardRequest> + Send {
+) -> impl Stream<Item = Vec<pb::ForwardedProposal>> + Send {
     enum State {
         Waiting(Arc<Mutex<Queue>>, oneshot::Receiver<()>),
         Open(OwnedMutexGuard<Queue>),
@@ -244,7 +288,7 @@ fn batches(
                 State::Open(guard) => guard,
             };
             let proposals = guard.take().await;
-            (!proposals.is_empty()).then_some((pb::ForwardRequest { proposals }, guard))
+            (!proposals.is_empty()).then_some((proposals, guard))
         };
         // Check `end` first, because a batch dequeued after it would be lost. `take` is cancel
         // safe.
@@ -288,7 +332,7 @@ mod tests {
             });
             counts.push(proposals.len());
             assert!(
-                pb::ForwardRequest { proposals }.encoded_len() <= RECEIVE_LIMIT_BYTES,
+                pb::ForwardRequest { proposals, number: 1 }.encoded_len() <= RECEIVE_LIMIT_BYTES,
                 "a message exceeds the receive limit"
             );
         }

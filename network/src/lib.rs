@@ -9,6 +9,7 @@ mod call;
 pub mod caller;
 pub mod cause;
 pub mod channel;
+mod checksum;
 pub mod codec;
 mod common_log;
 pub mod conflicts;

@@ -13,7 +13,7 @@
 use crate::call::CallError;
 use crate::cause::cause;
 use crate::channel::{Client, PeerLinks, TrafficClass};
-use crate::pb::{PingRequest, PingResponse};
+use crate::pb::{DiskSpace, Inflow, PingRequest, PingResponse};
 use crate::prober::{Probe, Prober};
 use crate::tick;
 use crate::timeouts::{MAX_PING_INTERVAL, PING_RETRY_DELAY};
@@ -41,6 +41,14 @@ pub struct LivePeer {
     pub disk_is_slow: bool,
     /// Whether the member reports that its disk is nearly full.
     pub disk_is_low: bool,
+    /// More about its disk's space; `None` for an older release.
+    pub disk_space: Option<DiskSpace>,
+    /// Whether a write or sync of its disk does not return.
+    pub disk_hangs: bool,
+    /// Whether it is a leader that cannot commit.
+    pub commits_are_stalled: bool,
+    /// What it has received from this member; `None` for a release without checksums.
+    pub inflow: Option<Inflow>,
     /// The origin of its state.
     pub origin: Origin,
 }
@@ -59,6 +67,8 @@ struct PeerState {
     seen: Option<LivePeer>,
     gone: Option<UnreachablePeer>,
     ping_now: Arc<Notify>,
+    /// Whether its last response came from a release without checksums.
+    is_unchecked: bool,
 }
 
 /// Pings the other members and records their responses.
@@ -121,6 +131,7 @@ impl Liveness {
             let new: Vec<u64> = {
                 let mut peers = self.peers.lock();
                 peers.retain(|id, _| known.contains(id));
+                self.count_unchecked(&peers);
                 peers.values().for_each(|peer| peer.ping_now.notify_one());
                 known.into_iter().filter(|id| *id != me && !peers.contains_key(id)).collect()
             };
@@ -165,8 +176,11 @@ impl Liveness {
                 let _ = tokio::time::timeout(PING_RETRY_DELAY, ping_now.notified()).await;
                 continue;
             }
+            // The leader must stop writes before that disk is full.
+            let space = probe.answer.ok().and_then(|answer| answer.disk_space).unwrap_or_default();
             let may_skip = || {
-                tunnel_closed.as_ref().is_some_and(|closed| !closed.is_cancelled())
+                !space.is_tight
+                    && tunnel_closed.as_ref().is_some_and(|closed| !closed.is_cancelled())
                     && self.links.metrics(id).active.load(Relaxed)
                     && is_covered(id)
             };
@@ -175,6 +189,11 @@ impl Liveness {
                 () = ping_now.notified() => {}
             }
         }
+    }
+
+    fn count_unchecked(&self, peers: &HashMap<u64, PeerState>) {
+        let count = peers.values().filter(|peer| peer.is_unchecked).count();
+        self.links.unchecked_peers.store(count, Relaxed);
     }
 
     /// Sends one ping and returns the response.
@@ -228,12 +247,18 @@ impl Liveness {
                 protocol,
                 disk_is_slow,
                 disk_is_low,
+                disk_space: answer.disk_space,
+                disk_hangs: answer.disk_hangs,
+                commits_are_stalled: answer.commits_are_stalled,
+                inflow: answer.inflow,
                 origin,
             }
         });
         let since = peer.gone.as_ref().map_or_else(Instant::now, |gone| gone.since);
         peer.gone = answer.err().map(|error| UnreachablePeer { since, cause: cause(error) });
         let state_changed = before.is_some() != peer.seen.is_some();
+        peer.is_unchecked = answer.map_or(peer.is_unchecked, |answer| answer.inflow.is_none());
+        self.count_unchecked(&peers);
         drop(peers);
         if state_changed {
             let peer_id = format!("{id:x}");

@@ -13,6 +13,12 @@ pub struct PeerMetrics {
     pub sent_bytes: AtomicU64,
     /// Bytes of messages received.
     pub received_bytes: AtomicU64,
+    /// The part of them in appends and snapshots, also through a tunnel.
+    pub replicated_bytes: Counter,
+    /// The same for forwarded proposals.
+    pub forwarded_bytes: Counter,
+    /// Proposals that were forwarded to the peer.
+    pub sent_proposals: Counter,
     /// Failed RPCs to the peer.
     pub sent_failures: AtomicU64,
     /// Messages from the peer that were rejected here.

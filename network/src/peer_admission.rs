@@ -1,8 +1,8 @@
 //! Peer admission at run time: connects `membership` to the applied state, and encodes rejections
 //! as gRPC statuses.
 
-use crate::Caller;
 use crate::membership::{FencingReason, MemberBinding, Rejection, Standing, Verdict};
+use crate::{Caller, checksum};
 use rusd_storage::cluster::Origin;
 use rusd_storage::types::LogPosition;
 use std::collections::HashMap;
@@ -79,15 +79,18 @@ pub fn rejection_status(rejection: &Rejection) -> Status {
         origin.number(),
         u8::from(is_serving)
     );
-    status
-        .metadata_mut()
-        .insert(REJECTING_PEER_KEY, rejecting_peer.parse().expect("hexadecimal digits are ASCII"));
+    let rejecting_peer = rejecting_peer.parse().expect("hexadecimal digits are ASCII");
+    status.metadata_mut().insert(checksum::KEY, checksum::of_metadata(&rejecting_peer));
+    status.metadata_mut().insert(REJECTING_PEER_KEY, rejecting_peer);
     status
 }
 
 /// Decodes the rejection in a status, if there is one.
 pub fn parse_rejection(status: &Status) -> Option<Rejection> {
     let name = status.metadata().get(REJECTION_KEY)?.to_str().ok()?;
+    if !checksum::is_metadata_intact(status.metadata(), REJECTING_PEER_KEY) {
+        return None;
+    }
     let (verdict, ..) = REJECTIONS.into_iter().find(|(_, known, _)| *known == name)?;
     let rejecting_peer = status
         .metadata()

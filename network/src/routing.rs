@@ -145,7 +145,10 @@ impl RouteTask {
 
     /// It has no timeout, because it may queue behind data. It fails with the connection.
     async fn ping(&self, client: &Client) -> Result<(), Status> {
-        client.clone().ping(self.links.request(self.peer, PingRequest {})).await.map(drop)
+        let response = client.clone().ping(self.links.request(self.peer, PingRequest {})).await;
+        response
+            .map(drop)
+            .inspect_err(|status| self.links.reconnect_if_damaged(self.peer, self.class, status))
     }
 
     /// Returns once the peer responds on the dialed connection.
@@ -174,7 +177,7 @@ impl RouteTask {
     async fn fall_back(&self, route: &Route) {
         if let Some(tunnel) = route.take_tunnel() {
             let closed = tunnel.closed.clone();
-            let closer = self.links.closer(self.peer);
+            let closer = self.links.closer(self.peer, self.class);
             let client = route::connect_through(tunnel, self.class, self.links.timeouts, &closer);
             self.use_until(route, client, closed.cancelled()).await;
         } else if self.class != TrafficClass::Heartbeat
@@ -219,9 +222,10 @@ impl RouteTask {
         let only_the_peer =
             move |request: Request<()>| match Caller::from_metadata(request.metadata()) {
                 Some(caller) if caller.member_id == peer => Ok(request),
-                _ => Err(Status::permission_denied("this tunnel is for another member")),
+                _ => Err(Status::unauthenticated("this tunnel is for another member")),
             };
-        let service = InterceptedService::new(self.service.clone().unmetered(), only_the_peer);
+        let service = self.service.clone().into_server().inside_tunnel();
+        let service = InterceptedService::new(service, only_the_peer);
         let mut builder = Builder::new(TokioExecutor::new()).http2_only();
         builder
             .http2()

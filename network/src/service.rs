@@ -10,19 +10,19 @@ use crate::peer_admission::{self, LogRateLimiter};
 use crate::timeouts::BACKLOG_TIMEOUT;
 use crate::transfer::{self, PartialSnapshot, ReceiveContext};
 use crate::tunnel::{self, InboundConnection, SendHalf};
-use crate::{Caller, PeerMetrics, RECEIVE_LIMIT_BYTES, Raft, codec, pb, voting};
-use futures::{Stream, StreamExt, future};
+use crate::{Caller, PeerMetrics, RECEIVE_LIMIT_BYTES, Raft, caller, checksum, codec, pb, voting};
+use futures::{Stream, StreamExt, future, stream};
 use openraft::async_runtime::WatchReceiver;
 use openraft::raft::{AppendEntriesRequest, VoteRequest};
 use parking_lot::Mutex;
-use rusd_storage::command::state;
+use rusd_storage::command::{is_intact, state};
 use rusd_storage::engine::Engine;
 use rusd_storage::raft::types::{TypeConfig, Vote};
 use rusd_storage::raft::{LeaderLogClaim, LogStore};
 use rusd_storage::types::LogPosition;
 use std::pin::Pin;
 use std::sync::Arc;
-use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use tokio::sync::Semaphore;
 use tonic::{Request, Response, Status, Streaming};
 
@@ -108,25 +108,24 @@ impl Service {
     /// Wraps the service for a tonic router.
     pub fn into_server(self) -> InboundMeter<RaftInternalServer<Self>> {
         let links = self.0.links.clone();
-        InboundMeter::new(self.unmetered(), links)
+        let server = RaftInternalServer::new(self)
+            .max_decoding_message_size(RECEIVE_LIMIT_BYTES)
+            .max_encoding_message_size(RECEIVE_LIMIT_BYTES);
+        InboundMeter::new(server, links)
     }
 
     /// The same as routes, which are compiled here and not in the caller's crate.
     pub fn into_routes(self) -> tonic::service::Routes {
         tonic::service::Routes::new(self.into_server())
     }
-
-    /// The service for a tunnel, whose bytes are already counted.
-    pub(crate) fn unmetered(self) -> RaftInternalServer<Self> {
-        RaftInternalServer::new(self)
-            .max_decoding_message_size(RECEIVE_LIMIT_BYTES)
-            .max_encoding_message_size(RECEIVE_LIMIT_BYTES)
-    }
 }
 
 impl ServiceState {
     /// Admits only members, so that no other caller's request reaches openraft.
     fn admit<T>(&self, request: &Request<T>) -> Result<Caller, Status> {
+        if !checksum::is_metadata_intact(request.metadata(), caller::KEY) {
+            return Err(checksum::damaged("identity"));
+        }
         let Some(caller) = Caller::from_metadata(request.metadata()) else {
             if self.log_limiter.allow(0, "anonymous") {
                 tracing::warn!(remote = ?request.remote_addr(), "rejected a peer RPC without an identity header");
@@ -334,6 +333,25 @@ fn is_current(vote: &Vote, own: Option<Vote>) -> bool {
     own.is_none_or(|own| *vote >= own)
 }
 
+/// Splits a stream into its messages and its failure, which is known once they have ended.
+fn until_failure<M>(
+    messages: impl Stream<Item = Result<M, Status>>,
+) -> (impl Stream<Item = M>, impl Stream<Item = Status>) {
+    let failure = Arc::new(Mutex::new(None));
+    let messages = messages.scan(failure.clone(), |failure, message| {
+        future::ready(message.map_err(|status| *failure.lock() = Some(status)).ok())
+    });
+    (messages, stream::iter(std::iter::from_fn(move || failure.lock().take())))
+}
+
+/// Keeps out an entry that was damaged in the leader's memory.
+fn check_entries(message: Result<pb::AppendRequest, Status>) -> Result<pb::AppendRequest, Status> {
+    let message = message?;
+    let are_intact =
+        message.entries.iter().filter_map(|entry| entry.command.as_deref()).all(is_intact);
+    if are_intact { Ok(message) } else { Err(checksum::damaged("log entry")) }
+}
+
 fn busy() -> Status {
     Status::unavailable("another snapshot is being received")
 }
@@ -406,7 +424,7 @@ impl RaftInternal for Service {
         let (parts, metrics) = (self.0.clone(), self.0.links.metrics(caller.member_id));
         let mut admission = StreamAdmission::new(&self.0, caller);
         let ends = AppendStreamGuard::new(self.0.links.clone(), &metrics);
-        let messages = request.into_inner().scan((), |(), message| future::ready(message.ok()));
+        let (messages, failure) = until_failure(request.into_inner().map(check_entries));
         let (mut window, messages) = AppendWindow::limit(messages, self.0.engine.memory_bytes());
         let input =
             messages.take_while(move |_| future::ready(admission.is_admitted())).scan(ends, {
@@ -436,7 +454,7 @@ impl RaftInternal for Service {
             };
             future::ready(is_news.then(|| response.map(codec::stream_response_to).map_err(fatal)))
         });
-        Ok(Response::new(Box::pin(responses)))
+        Ok(Response::new(Box::pin(responses.chain(failure.map(Err)))))
     }
 
     async fn heartbeat(
@@ -571,21 +589,32 @@ impl RaftInternal for Service {
         let caller = self.0.admit(&request)?;
         let mut admission = StreamAdmission::new(&self.0, caller);
         let local = self.0.local.clone();
-        let responses = request
-            .into_inner()
-            .scan((), |(), message| future::ready(message.ok()))
+        let (batches, failure) = until_failure(request.into_inner());
+        let last_read = Arc::new(AtomicU64::new(0));
+        let damage = failure.map({
+            let last_read = last_read.clone();
+            move |_| {
+                Ok(pb::ForwardResponse {
+                    refusals: Vec::new(),
+                    damaged_after: Some(last_read.load(Relaxed)),
+                })
+            }
+        });
+        let responses = batches
             .take_while(move |_| future::ready(admission.is_admitted()))
             .map(move |batch| {
+                last_read.store(batch.number, Relaxed);
                 let local = local.clone();
                 async move { local.propose(batch.proposals).await }
             })
             .buffer_unordered(MAX_PENDING_FORWARD_BATCHES)
             .filter_map(|refusals| {
                 future::ready(
-                    (!refusals.is_empty()).then_some(Ok(pb::ForwardResponse { refusals })),
+                    (!refusals.is_empty())
+                        .then_some(Ok(pb::ForwardResponse { refusals, damaged_after: None })),
                 )
             });
-        Ok(Response::new(Box::pin(responses)))
+        Ok(Response::new(Box::pin(responses.chain(damage))))
     }
 
     async fn tunnel(

@@ -14,6 +14,7 @@
 //! | | | how long a leader without a quorum sends heartbeats and refuses votes |
 //! | `stall` | 5 E, at least 5 s and `--raft-read-timeout` | a request that waits for a disk |
 //! | | | connecting, with TLS; TCP without an acknowledgement; an HTTP/2 ping |
+//! | [`Timeouts::write_stall`] | `stall` + `round_trip` | a write without any progress |
 //! | [`BACKLOG_TIMEOUT`] | 524 s | an HTTP/2 ping or a snapshot chunk queued behind data |
 //! | [`RESUME_WINDOW`] | 60 s | how long an interrupted snapshot transfer can be resumed |
 //! | [`PEER_STARTUP_TIMEOUT`] | 60 s | the wait for an initial member that is opening its store |
@@ -109,6 +110,11 @@ impl Timeouts {
             round_trip: (election * 2).max(Duration::from_secs(1)),
             stall: (election * 5).max(read_timeout),
         }
+    }
+
+    /// How long a write may make no progress before it counts as stalled.
+    pub fn write_stall(&self) -> Duration {
+        self.stall.saturating_add(self.round_trip)
     }
 
     /// The range of the randomized election timeout.

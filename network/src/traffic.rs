@@ -2,8 +2,10 @@
 //! connection count them. This is the client side; the server side is in `inbound_traffic.rs`.
 
 use crate::PeerMetrics;
+use crate::checksum::{self, LengthCheck};
 use bytes::Bytes;
 use http_body::{Body, Frame, SizeHint};
+use rusd_storage::measure::Counter;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
@@ -14,12 +16,28 @@ use tower::Service;
 pub(crate) type ResponseFuture<E> =
     Pin<Box<dyn Future<Output = Result<Response<CountedBody>, E>> + Send>>;
 
+/// Selects a second counter for the bytes of a stream.
+pub(crate) type InflowCounter = fn(&PeerMetrics) -> &Counter;
+
 /// A body whose bytes are counted.
 pub struct CountedBody {
-    pub(crate) body: tonic::body::Body,
+    body: tonic::body::Body,
     /// `None` if the caller isn't a member.
-    pub(crate) peer: Option<Arc<PeerMetrics>>,
+    peer: Option<Arc<PeerMetrics>>,
     pub(crate) count: fn(&PeerMetrics, usize),
+    pub(crate) inflow: Option<InflowCounter>,
+    lengths: Option<LengthCheck>,
+}
+
+impl CountedBody {
+    pub(crate) fn sent(body: tonic::body::Body, peer: Option<Arc<PeerMetrics>>) -> Self {
+        Self { body, peer, count: PeerMetrics::sent, inflow: None, lengths: None }
+    }
+
+    pub(crate) fn received(body: tonic::body::Body, peer: Option<Arc<PeerMetrics>>) -> Self {
+        let lengths = Some(LengthCheck::default());
+        Self { body, peer, count: PeerMetrics::received, inflow: None, lengths }
+    }
 }
 
 impl Body for CountedBody {
@@ -35,6 +53,12 @@ impl Body for CountedBody {
             && let Some(data) = frame.data_ref()
         {
             (self.count)(peer, data.len());
+            if let Some(inflow) = self.inflow {
+                inflow(peer).add(data.len() as u64);
+            }
+            if self.lengths.as_mut().is_some_and(|lengths| !lengths.accepts(data)) {
+                return Poll::Ready(Some(Err(checksum::damaged("message length"))));
+            }
         }
         Poll::Ready(frame)
     }
@@ -71,10 +95,15 @@ impl Service<Request<tonic::body::Body>> for OutboundMeter {
 
     fn call(&mut self, request: Request<tonic::body::Body>) -> Self::Future {
         let peer = Some(self.peer.clone());
-        let sent = |body| CountedBody { body, peer: peer.clone(), count: PeerMetrics::sent };
+        let sent = |body| CountedBody::sent(body, peer.clone());
         let response = self.channel.call(request.map(|body| tonic::body::Body::new(sent(body))));
         Box::pin(async move {
-            Ok(response.await?.map(|body| CountedBody { body, peer, count: PeerMetrics::received }))
+            let mut response = response.await?.map(|body| CountedBody::received(body, peer));
+            // An error page is not damage.
+            if !response.status().is_success() {
+                response.body_mut().lengths = None;
+            }
+            Ok(response)
         })
     }
 }

@@ -11,6 +11,7 @@ pub fn generate(out: &Path, protos: &Path) -> Result<(), Box<dyn Error>> {
     tonic_prost_build::configure()
         .out_dir(out)
         .bytes(".")
+        .codec_path("crate::checksum::SealedCodec")
         .extern_path(".rusd.command", "::rusd_storage::command")
         .extern_path(".rusd.state", "::rusd_storage::command::state")
         .compile_fds(descriptors)?;

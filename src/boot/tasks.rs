@@ -26,11 +26,13 @@ use rusd_network::{Service, routing};
 use rusd_server::Server;
 use rusd_server::background::compactor::{self, Compactor};
 use rusd_server::background::{
-    backups, cluster_version, corruption, delta_purging, publish, reclaim, revision_times,
+    backups, cluster_version, corruption, delta_purging, publish, reclaim, revision_times, scrub,
     self_check, slow_disk, space,
 };
 use rusd_server::consensus::log_purging::LogPurger;
-use rusd_server::consensus::{election, fast_failover, heartbeats, peer_diagnosis, quorum_loss};
+use rusd_server::consensus::{
+    commit_stall, election, fast_failover, heartbeats, peer_diagnosis, quorum_loss,
+};
 use rusd_server::continuous;
 use rusd_server::leases::leadership::RaftLeadership;
 use rusd_server::members::fencing;
@@ -110,6 +112,9 @@ pub fn for_consensus(server: &Arc<Server>, forwarding: BoxFuture<'static, ()>) {
         "election timer",
         election::run(consensus.clone(), server.config.early_election, delay),
     );
+    group.start_background("stalls", server, |server| {
+        Box::pin(commit_stall::watch(&server.consensus, server.members.presence(), &server.engine))
+    });
     group.start_cancellable("forwarding", forwarding);
     let member = server.clone();
     // On a nearly full disk, the peers' reports decide whether writes must stop.
@@ -194,6 +199,10 @@ pub fn for_background_work(
             stop,
         )
     });
+    group.start_background("scrub", server, |server| Box::pin(scrub::run(server)));
+    group.start_background("segment descriptors", server, |server| {
+        Box::pin(rusd_frontend::http::serve::reserve_for_segments(&server.engine))
+    });
     group.start_background("space", server, |server| Box::pin(space::watch(server)));
     group.start_background("space reclamation", server, |server| Box::pin(reclaim::run(server)));
     group.start_background("revision timestamps", server, |server| {
@@ -217,6 +226,7 @@ pub fn for_background_work(
         Box::pin(cluster_version::log_changes(server))
     });
     group.start_background("slow disk", server, |server| Box::pin(slow_disk::watch(server)));
+    group.start_background("disk probe", server, |server| Box::pin(slow_disk::probe(server)));
     group.start_background("quorum", server, |server| Box::pin(quorum_loss::watch(server)));
     group
         .start_background("corruption check", server, |server| Box::pin(corruption::watch(server)));

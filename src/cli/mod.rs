@@ -81,6 +81,10 @@ const SUBCOMMANDS: &[Subcommand] = &[
 /// Entry point of the binary.
 pub fn main() -> ExitCode {
     rusd_sys::ignore_unused_signals();
+    // Each segment of a store takes a descriptor. `ctl` opens none, and runs other programs.
+    if std::env::args_os().nth(1).is_none_or(|word| word != "ctl") {
+        let _ = rusd_sys::raise_open_file_limit();
+    }
     if utl::is_invoked_as_etcdutl() {
         return utl::main(1);
     }

@@ -136,6 +136,29 @@ impl Checks {
     }
 }
 
+/// Progress of the disk scrub.
+#[derive(Debug, Default)]
+pub struct Scrub {
+    /// Bytes read from the device.
+    pub bytes: Counter,
+    /// Files that were written again.
+    pub rewrites: Counter,
+    /// Whether the latest pass has left a file damaged or unread.
+    pub is_failing: std::sync::atomic::AtomicBool,
+    last: Mutex<Option<Stopwatch>>,
+}
+
+impl Scrub {
+    /// A pass has left all files intact.
+    pub fn passed(&self) {
+        *self.last.lock() = Some(Stopwatch::start());
+    }
+    /// How long ago that last happened; `None` if not since the start.
+    pub fn since_last(&self) -> Option<Duration> {
+        self.last.lock().map(Stopwatch::elapsed)
+    }
+}
+
 /// Durations of snapshots. "Made" means that the state is durable, so that the log before
 /// it may be purged.
 #[derive(Debug)]
@@ -184,6 +207,8 @@ pub struct Measures {
     pub slow: Counter,
     /// The background consistency check.
     pub checks: Checks,
+    /// The disk scrub.
+    pub scrub: Scrub,
     /// Snapshots.
     pub snapshots: SnapshotMeasures,
     /// Number of snapshots that are being installed.
@@ -212,6 +237,7 @@ impl Default for Measures {
             applies: std::array::from_fn(|_| Outcomes::seconds(0.0001, 20)),
             slow: Counter::default(),
             checks: Checks::default(),
+            scrub: Scrub::default(),
             snapshots: SnapshotMeasures::default(),
             installing: Inflight::default(),
         }

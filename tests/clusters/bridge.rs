@@ -1,5 +1,5 @@
 //! Fault-injecting TCP proxy in front of a member's peer port: cuts connections, adds latency,
-//! limits bandwidth.
+//! limits bandwidth, damages data.
 
 use rusd_testkit::cluster::Cluster;
 use rusd_testkit::ports;
@@ -24,12 +24,34 @@ struct State {
     shut: AtomicBool,
     /// Nothing passes, not even the end of a connection.
     is_silent: watch::Sender<bool>,
+    /// A text that is damaged in transit, and how.
+    damage: parking_lot::Mutex<Option<(String, Damage)>>,
     bytes: AtomicU64,
     cuts: AtomicU64,
     /// The delay in each direction.
     delay_millis: AtomicU64,
     /// Bandwidth per connection and direction; 0 = no limit.
     bytes_per_sec: AtomicU64,
+}
+
+#[derive(Clone, Copy, PartialEq)]
+enum Damage {
+    FlipOnce,
+    Swallow,
+}
+
+impl State {
+    fn damage(&self, bytes: &mut [u8]) -> Option<Damage> {
+        let mut planned = self.damage.lock();
+        let (text, damage) = planned.clone()?;
+        let at = bytes.windows(text.len()).position(|found| found == text.as_bytes())?;
+        self.cuts.fetch_add(1, Relaxed);
+        if damage == Damage::FlipOnce {
+            bytes[at] ^= 1;
+            *planned = None;
+        }
+        Some(damage)
+    }
 }
 
 /// The proxy. Stops on drop.
@@ -84,6 +106,16 @@ impl Bridge {
         self.state.is_silent.send_replace(true);
     }
 
+    /// Flips a bit in the next occurrence of `text`.
+    pub fn flip_once(&self, text: &str) {
+        *self.state.damage.lock() = Some((text.into(), Damage::FlipOnce));
+    }
+
+    /// A connection carries nothing from `text` on, like one whose packets exceed the MTU.
+    pub fn swallow(&self, text: &str) {
+        *self.state.damage.lock() = Some((text.into(), Damage::Swallow));
+    }
+
     /// Sets the round-trip time and per-connection bandwidth (0 = no limit).
     pub fn shape(&self, round_trip: Duration, bytes_per_sec: u64) {
         self.state.delay_millis.store(round_trip.as_millis() as u64 / 2, Relaxed);
@@ -103,7 +135,7 @@ impl Bridge {
         self.state.bytes.load(Relaxed)
     }
 
-    /// Number of connections that were broken.
+    /// Number of connections that were broken or damaged.
     pub fn cuts(&self) -> u64 {
         self.state.cuts.load(Relaxed)
     }
@@ -146,7 +178,12 @@ async fn relay(
     let (sender, mut in_flight) = tokio::sync::mpsc::channel(64);
     let read = async move {
         let mut buffer = vec![0; 32 << 10];
+        let mut is_swallowed = false;
         while let Ok(length @ 1..) = from.read(&mut buffer).await {
+            is_swallowed |= state.damage(&mut buffer[..length]) == Some(Damage::Swallow);
+            if is_swallowed {
+                continue;
+            }
             if let Some(micros) =
                 (length as u64 * 1_000_000).checked_div(state.bytes_per_sec.load(Relaxed))
             {

@@ -4,6 +4,7 @@ mod advice;
 mod alerts;
 mod alone;
 mod backup;
+mod bad_networks;
 mod bridge;
 mod changes;
 mod clients_page;

@@ -113,7 +113,7 @@ async fn forward_command(
 
 async fn forward_bytes(fake_peer: &FakePeer, term: u64, proposal: Bytes) -> Option<Refusal> {
     let proposals = vec![ForwardedProposal { sequence: 1, proposal, term }];
-    let request = fake_peer.request(stream::iter([ForwardRequest { proposals }]));
+    let request = fake_peer.request(stream::iter([ForwardRequest { proposals, number: 1 }]));
     let mut answers =
         fake_peer.client.clone().forward(request).await.expect("a stream").into_inner();
     let answer = answers.message().await.expect("no failure")?;

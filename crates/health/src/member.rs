@@ -90,6 +90,13 @@ pub struct Member {
     pub is_backup_failing: Option<bool>,
     /// How many of its peers hold another history of the cluster.
     pub history_conflicts: Option<u64>,
+    /// Whether a write through it would not commit, although it has a leader.
+    pub are_writes_stalled: Option<bool>,
+    /// When its scrub last completed a pass.
+    #[serde(serialize_with = "as_time")]
+    pub last_scrub: Option<i64>,
+    /// Whether the latest pass has left a file damaged or unread; `None` without a scrub.
+    pub is_scrub_failing: Option<bool>,
     /// Its view of the continuous backup; `None` if it has none.
     pub continuous_backup: Option<ContinuousBackup>,
     /// Its verdict, if it is a canary.
@@ -166,6 +173,10 @@ impl Member {
         self.disk_free_bytes = size("rusd_disk_free_bytes");
         self.disk_low_bytes = size("rusd_disk_low_bytes");
         self.history_conflicts = size("rusd_history_conflicts");
+        self.are_writes_stalled = size("rusd_writes_stalled").map(|stalled| stalled > 0);
+        self.last_scrub =
+            page.metric("rusd_scrub_last_pass").map(|at| at as i64).filter(|at| *at > 0);
+        self.is_scrub_failing = size("rusd_scrub_failing").map(|failing| failing > 0);
         self.is_backup_failing = size("rusd_backup_failing").map(|failing| failing > 0);
         self.continuous_backup = ContinuousBackup::read(page);
         let expiry =

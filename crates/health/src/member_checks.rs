@@ -30,6 +30,35 @@ pub fn history_conflict(scene: &CheckContext<'_>) -> Vec<Finding> {
     vec![Finding { name: "history_conflict", members, text, next }]
 }
 
+/// Reports the members through which no write would commit.
+pub fn stalls(context: &CheckContext<'_>) -> Vec<Finding> {
+    let members: Vec<&Member> =
+        context.reachable().filter(|member| member.are_writes_stalled == Some(true)).collect();
+    if members.is_empty() {
+        return Vec::new();
+    }
+    let next = members.iter().map(|member| context.log_of(member)).collect();
+    let members = names(&members);
+    let text = format!(
+        "Writes are stalled on {}, although there is a leader. Check for disks that hang, and for \
+         a peer network that drops large packets (MTU).",
+        members.join(", ")
+    );
+    vec![Finding { name: "writes_stalled", members, text, next }]
+}
+
+pub fn scrubs(context: &CheckContext<'_>) -> Vec<Finding> {
+    let of = |member: &Member| {
+        let text = format!(
+            "The scrub fails on {}: a file is damaged or unreadable, so the member may not start \
+             again. Its log names the file.",
+            member.name
+        );
+        finding("scrub", member, text, vec![context.log_of(member)])
+    };
+    context.reachable().filter(|member| member.is_scrub_failing == Some(true)).map(of).collect()
+}
+
 /// Reports active alarms, deduplicated: every member lists all of them.
 pub fn alarms(scene: &CheckContext<'_>) -> Vec<Finding> {
     let mut alarms = Vec::new();
@@ -79,7 +108,7 @@ fn nospace_remedy(member: Option<&Member>) -> String {
     match (quota, disk) {
         (_, Some((free, low))) if free < low => {
             format!(
-                "Its disk has {} free. Free disk space, then disarm the alarm.",
+                "Its disk has {} free. Free disk space, and the alarm clears itself.",
                 iec_bytes(free)
             )
         }

@@ -23,7 +23,7 @@ impl Finding {
     /// Whether writes, data or backups are affected already.
     #[must_use]
     pub fn is_critical(&self) -> bool {
-        const CRITICAL: [&str; 11] = [
+        const CRITICAL: &[&str] = &[
             "history_conflict",
             "canary_promoted",
             "canary_stopped",
@@ -31,6 +31,7 @@ impl Finding {
             "clusters_differ",
             "no_majority",
             "no_leader",
+            "writes_stalled",
             "histories_differ",
             "revisions_differ",
             "backup",

@@ -29,7 +29,8 @@ use std::io;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 
-const FILE: &str = "identity.json";
+/// The name of the file in the member directory.
+pub const FILE: &str = "identity.json";
 const FORMAT: u32 = 1;
 /// The same fields in a canary's data dir. Releases without canaries reject this number.
 const CANARY_FORMAT: u32 = 101;

@@ -1,8 +1,9 @@
 //! The server's side of the peer protocol: peer admission, RPC handlers, and lease forwarding to
 //! the leader.
 
-use crate::background::{corruption, slow_disk};
+use crate::background::{corruption, disk_alarm, slow_disk};
 use crate::consensus::Consensus;
+use crate::consensus::commit_stall::Stall;
 use crate::leases::{LeaderLeases, RenewWait, TimeToLive};
 use crate::{Error, Server, overview};
 use futures::future::BoxFuture;
@@ -170,7 +171,17 @@ impl LocalMember for PeerHandler {
 
     fn ping(&self, from: u64) -> pb::PingResponse {
         self.server.members.presence().record_contact(from);
+        let consensus = &self.server.consensus;
+        let traffic = consensus.links().metrics(from);
         pb::PingResponse {
+            inflow: Some(pb::Inflow {
+                replicated_bytes: traffic.replicated_bytes.get(),
+                forwarded_bytes: traffic.forwarded_bytes.get(),
+            }),
+            disk_space: Some(disk_alarm::report(&self.server)),
+            disk_hangs: self.server.engine.metrics().hangs(consensus.timeouts().write_stall()),
+            commits_are_stalled: consensus.believed_leader() == consensus.member_id()
+                && consensus.stall() == Some(Stall::Commit),
             data_dir_id: self.server.identity.data_dir_id,
             protocol_version: rusd_network::protocol().1,
             disk_is_slow: slow_disk::is_slow(

@@ -72,6 +72,11 @@ pub trait System: Sync {
         Err(unsupported("direct I/O"))
     }
 
+    /// Opens a file for reads that bypass the page cache. They must be whole, aligned sectors.
+    fn open_uncached(&self, _path: &Path) -> io::Result<File> {
+        Err(unsupported("direct I/O"))
+    }
+
     /// Creates a file that has no name, for writing.
     fn create_unnamed(&self, _directory: &Path) -> io::Result<File> {
         Err(unsupported("a file without a name"))

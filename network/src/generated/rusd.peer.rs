@@ -322,6 +322,9 @@ pub struct ReadIndexResponse {
 pub struct ForwardRequest {
     #[prost(message, repeated, tag = "1")]
     pub proposals: ::prost::alloc::vec::Vec<ForwardedProposal>,
+    /// in its stream, from 1
+    #[prost(uint64, tag = "2")]
+    pub number: u64,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ForwardedProposal {
@@ -337,6 +340,9 @@ pub struct ForwardedProposal {
 pub struct ForwardResponse {
     #[prost(message, repeated, tag = "1")]
     pub refusals: ::prost::alloc::vec::Vec<ForwardRefusal>,
+    /// The request after the one with this number was damaged. Neither it nor a later one is appended.
+    #[prost(uint64, optional, tag = "2")]
+    pub damaged_after: ::core::option::Option<u64>,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ForwardRefusal {
@@ -435,6 +441,36 @@ pub struct PingResponse {
     /// Unix time; 0 = an older release
     #[prost(fixed64, tag = "7")]
     pub clock_millis: u64,
+    /// Older releases omit the following.
+    #[prost(message, optional, tag = "20")]
+    pub inflow: ::core::option::Option<Inflow>,
+    #[prost(message, optional, tag = "21")]
+    pub disk_space: ::core::option::Option<DiskSpace>,
+    #[prost(bool, tag = "22")]
+    pub disk_hangs: bool,
+    /// only a leader sets it
+    #[prost(bool, tag = "23")]
+    pub commits_are_stalled: bool,
+}
+/// The bytes that have arrived from the caller, also of incomplete messages.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Inflow {
+    #[prost(uint64, tag = "1")]
+    pub replicated_bytes: u64,
+    #[prost(uint64, tag = "2")]
+    pub forwarded_bytes: u64,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct DiskSpace {
+    /// it is low, or will soon be
+    #[prost(bool, tag = "1")]
+    pub is_tight: bool,
+    /// it is low, and no garbage is about to be reclaimed
+    #[prost(bool, tag = "2")]
+    pub is_exhausted: bool,
+    /// this member's NOSPACE alarm, if it has one, is not for the quota
+    #[prost(bool, tag = "3")]
+    pub explains_alarm: bool,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct HashQuestion {
@@ -828,7 +864,7 @@ pub mod raft_internal_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = tonic_prost::ProstCodec::default();
+            let codec = crate::checksum::SealedCodec::default();
             let path = http::uri::PathAndQuery::from_static(
                 "/rusd.peer.RaftInternal/AppendEntries",
             );
@@ -849,7 +885,7 @@ pub mod raft_internal_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = tonic_prost::ProstCodec::default();
+            let codec = crate::checksum::SealedCodec::default();
             let path = http::uri::PathAndQuery::from_static(
                 "/rusd.peer.RaftInternal/Heartbeat",
             );
@@ -870,7 +906,7 @@ pub mod raft_internal_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = tonic_prost::ProstCodec::default();
+            let codec = crate::checksum::SealedCodec::default();
             let path = http::uri::PathAndQuery::from_static(
                 "/rusd.peer.RaftInternal/RequestVote",
             );
@@ -891,7 +927,7 @@ pub mod raft_internal_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = tonic_prost::ProstCodec::default();
+            let codec = crate::checksum::SealedCodec::default();
             let path = http::uri::PathAndQuery::from_static(
                 "/rusd.peer.RaftInternal/PreVote",
             );
@@ -915,7 +951,7 @@ pub mod raft_internal_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = tonic_prost::ProstCodec::default();
+            let codec = crate::checksum::SealedCodec::default();
             let path = http::uri::PathAndQuery::from_static(
                 "/rusd.peer.RaftInternal/InstallSnapshot",
             );
@@ -941,7 +977,7 @@ pub mod raft_internal_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = tonic_prost::ProstCodec::default();
+            let codec = crate::checksum::SealedCodec::default();
             let path = http::uri::PathAndQuery::from_static(
                 "/rusd.peer.RaftInternal/SnapshotProgress",
             );
@@ -965,7 +1001,7 @@ pub mod raft_internal_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = tonic_prost::ProstCodec::default();
+            let codec = crate::checksum::SealedCodec::default();
             let path = http::uri::PathAndQuery::from_static(
                 "/rusd.peer.RaftInternal/TransferLeader",
             );
@@ -990,7 +1026,7 @@ pub mod raft_internal_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = tonic_prost::ProstCodec::default();
+            let codec = crate::checksum::SealedCodec::default();
             let path = http::uri::PathAndQuery::from_static(
                 "/rusd.peer.RaftInternal/ConfirmLeader",
             );
@@ -1015,7 +1051,7 @@ pub mod raft_internal_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = tonic_prost::ProstCodec::default();
+            let codec = crate::checksum::SealedCodec::default();
             let path = http::uri::PathAndQuery::from_static(
                 "/rusd.peer.RaftInternal/ReadIndex",
             );
@@ -1041,7 +1077,7 @@ pub mod raft_internal_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = tonic_prost::ProstCodec::default();
+            let codec = crate::checksum::SealedCodec::default();
             let path = http::uri::PathAndQuery::from_static(
                 "/rusd.peer.RaftInternal/Forward",
             );
@@ -1066,7 +1102,7 @@ pub mod raft_internal_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = tonic_prost::ProstCodec::default();
+            let codec = crate::checksum::SealedCodec::default();
             let path = http::uri::PathAndQuery::from_static(
                 "/rusd.peer.RaftInternal/LeaseForward",
             );
@@ -1092,7 +1128,7 @@ pub mod raft_internal_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = tonic_prost::ProstCodec::default();
+            let codec = crate::checksum::SealedCodec::default();
             let path = http::uri::PathAndQuery::from_static(
                 "/rusd.peer.RaftInternal/ChangeMember",
             );
@@ -1115,7 +1151,7 @@ pub mod raft_internal_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = tonic_prost::ProstCodec::default();
+            let codec = crate::checksum::SealedCodec::default();
             let path = http::uri::PathAndQuery::from_static(
                 "/rusd.peer.RaftInternal/Ping",
             );
@@ -1142,7 +1178,7 @@ pub mod raft_internal_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = tonic_prost::ProstCodec::default();
+            let codec = crate::checksum::SealedCodec::default();
             let path = http::uri::PathAndQuery::from_static(
                 "/rusd.peer.RaftInternal/Tunnel",
             );
@@ -1164,7 +1200,7 @@ pub mod raft_internal_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = tonic_prost::ProstCodec::default();
+            let codec = crate::checksum::SealedCodec::default();
             let path = http::uri::PathAndQuery::from_static(
                 "/rusd.peer.RaftInternal/Hash",
             );
@@ -1189,7 +1225,7 @@ pub mod raft_internal_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = tonic_prost::ProstCodec::default();
+            let codec = crate::checksum::SealedCodec::default();
             let path = http::uri::PathAndQuery::from_static(
                 "/rusd.peer.RaftInternal/Describe",
             );
@@ -1212,7 +1248,7 @@ pub mod raft_internal_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = tonic_prost::ProstCodec::default();
+            let codec = crate::checksum::SealedCodec::default();
             let path = http::uri::PathAndQuery::from_static(
                 "/rusd.peer.RaftInternal/Backup",
             );
@@ -1474,7 +1510,7 @@ pub mod raft_internal_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = AppendEntriesSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
+                        let codec = crate::checksum::SealedCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -1519,7 +1555,7 @@ pub mod raft_internal_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = HeartbeatSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
+                        let codec = crate::checksum::SealedCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -1562,7 +1598,7 @@ pub mod raft_internal_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = RequestVoteSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
+                        let codec = crate::checksum::SealedCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -1605,7 +1641,7 @@ pub mod raft_internal_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = PreVoteSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
+                        let codec = crate::checksum::SealedCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -1652,7 +1688,7 @@ pub mod raft_internal_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = InstallSnapshotSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
+                        let codec = crate::checksum::SealedCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -1698,7 +1734,7 @@ pub mod raft_internal_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = SnapshotProgressSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
+                        let codec = crate::checksum::SealedCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -1743,7 +1779,7 @@ pub mod raft_internal_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = TransferLeaderSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
+                        let codec = crate::checksum::SealedCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -1788,7 +1824,7 @@ pub mod raft_internal_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = ConfirmLeaderSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
+                        let codec = crate::checksum::SealedCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -1833,7 +1869,7 @@ pub mod raft_internal_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = ReadIndexSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
+                        let codec = crate::checksum::SealedCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -1881,7 +1917,7 @@ pub mod raft_internal_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = ForwardSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
+                        let codec = crate::checksum::SealedCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -1926,7 +1962,7 @@ pub mod raft_internal_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = LeaseForwardSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
+                        let codec = crate::checksum::SealedCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -1971,7 +2007,7 @@ pub mod raft_internal_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = ChangeMemberSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
+                        let codec = crate::checksum::SealedCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -2014,7 +2050,7 @@ pub mod raft_internal_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = PingSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
+                        let codec = crate::checksum::SealedCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -2060,7 +2096,7 @@ pub mod raft_internal_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = TunnelSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
+                        let codec = crate::checksum::SealedCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -2104,7 +2140,7 @@ pub mod raft_internal_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = HashSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
+                        let codec = crate::checksum::SealedCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -2149,7 +2185,7 @@ pub mod raft_internal_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = DescribeSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
+                        let codec = crate::checksum::SealedCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -2193,7 +2229,7 @@ pub mod raft_internal_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = BackupSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
+                        let codec = crate::checksum::SealedCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,

@@ -23,6 +23,18 @@ use prost::Message;
 /// space for the envelope, including a membership.
 pub const PROPOSAL_BYTES_MAX: usize = 48 << 20;
 
+/// A proposal may begin with this tag, of field 9 as `fixed32`, and the CRC-32C of the rest.
+const CHECKSUM_TAG: u8 = 9 << 3 | 5;
+const CHECKSUM_BYTES: usize = 5;
+
+/// Whether an encoded proposal is as its proposer made it. One without a checksum passes.
+pub fn is_intact(proposal: &[u8]) -> bool {
+    match proposal.split_first_chunk::<CHECKSUM_BYTES>() {
+        Some(([CHECKSUM_TAG, sum @ ..], rest)) => *sum == crc32c::crc32c(rest).to_le_bytes(),
+        _ => true,
+    }
+}
+
 /// Why a proposal must not be appended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum InvalidProposal {
@@ -58,6 +70,22 @@ impl EncodedProposal {
         check_size(length)?;
         let mut bytes = Vec::with_capacity(length);
         proposal.encode_raw(&mut bytes);
+        Ok(Self(bytes.into()))
+    }
+
+    /// Like [`Self::of`] for a command, with a checksum that stays with it up to every apply.
+    ///
+    /// # Errors
+    /// The proposal must not be appended.
+    pub fn with_checksum(proposal: &Proposal) -> Result<Self, InvalidProposal> {
+        check(proposal, EntryPayloadKind::Command)?;
+        let length = CHECKSUM_BYTES + proposal.encoded_len();
+        check_size(length)?;
+        let mut bytes = Vec::with_capacity(length);
+        bytes.resize(CHECKSUM_BYTES, CHECKSUM_TAG);
+        proposal.encode_raw(&mut bytes);
+        let sum = crc32c::crc32c(&bytes[CHECKSUM_BYTES..]);
+        bytes[1..CHECKSUM_BYTES].copy_from_slice(&sum.to_le_bytes());
         Ok(Self(bytes.into()))
     }
 

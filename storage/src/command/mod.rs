@@ -21,7 +21,9 @@ mod generated {
     include!("generated/rusd.command.rs");
 }
 pub use deferred::Later;
-pub use encoded::{EncodedProposal, EntryPayloadKind, InvalidProposal, PROPOSAL_BYTES_MAX};
+pub use encoded::{
+    EncodedProposal, EntryPayloadKind, InvalidProposal, PROPOSAL_BYTES_MAX, is_intact,
+};
 pub use generated::*;
 pub use nested::{NESTED_MAX, Nested};
 pub use redacted::Hidden;

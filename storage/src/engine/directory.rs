@@ -30,7 +30,7 @@ use std::time::Duration;
 /// The locked member directory.
 pub struct Directory {
     path: StorePath,
-    _lock: Option<LockedFile>,
+    lock: Option<LockedFile>,
     format: Format,
     /// Numbers of the partial Dbs that are being filled, or that wait for the switch to them.
     live: Arc<Mutex<HashSet<u64>>>,
@@ -108,7 +108,7 @@ impl Directory {
         };
         let directory = Self {
             path: StorePath::new(path),
-            _lock: lock,
+            lock,
             format: Format::read(path, options)?,
             live: Arc::default(),
             removals: Arc::default(),
@@ -228,9 +228,24 @@ impl Directory {
 
     /// Makes Db `number` current by one durable rename.
     pub fn point_to(&self, number: u64) -> Result<(), StorageError> {
+        let [(path, text), _] = self.pointers(number);
+        write_durably(&path, &text)
+    }
+
+    /// The paths and contents of CURRENT and FORMAT while Db `number` is current.
+    pub fn pointers(&self, number: u64) -> [(PathBuf, String); 2] {
         let name = format!("db-{number}");
         let text = format!("{name} {:08x}\n", crc32c::crc32c(name.as_bytes()));
-        write_durably(&self.path.join("CURRENT"), &text)
+        [(self.path.join("CURRENT"), text), self.format.file(&self.path)]
+    }
+
+    /// Whether the path still leads to the directory that this process has locked.
+    pub fn is_in_place(&self) -> bool {
+        let Some(Ok(held)) = self.lock.as_ref().map(|lock| lock.metadata()) else { return false };
+        match fs::metadata(self.path.join("LOCK")) {
+            Ok(named) => (named.dev(), named.ino()) == (held.dev(), held.ino()),
+            Err(_) => held.nlink() == 0 && self.path.is_dir(),
+        }
     }
 
     /// Records that the first Db exists and that CURRENT points to it. From then on a missing

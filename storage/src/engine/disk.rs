@@ -27,6 +27,7 @@ use super::page_cache;
 use super::segments::{self, Segments};
 use super::sled_reader::SEGMENT_BYTES;
 use super::store_path::StorePath;
+use super::uncached::{ScrubError, check_name};
 use super::{FRAME_BYTES_MAX, Faults, Options, frame};
 use crate::error::StorageError;
 use bytes::Bytes;
@@ -216,6 +217,23 @@ impl Disk {
     /// The file in which sled keeps all data.
     pub fn file_path(&self) -> PathBuf {
         self.path.join("db")
+    }
+
+    /// Checks that a restart would find that file.
+    pub fn check_name(&self) -> Result<(), ScrubError> {
+        check_name(&self.file, &self.file_path())
+    }
+
+    /// The position in sled's log of the last byte that it has written to the file.
+    pub fn stable_lsn(&self) -> u64 {
+        u64::try_from(self.writable().db.context.pagecache.log.stable_offset()).unwrap_or(0)
+    }
+
+    /// The journal that the writable Db names now.
+    pub fn journal(&self) -> Option<journal::JournalRef> {
+        let read = guarded(&self.path, "read of a key", || self.writable().db.get(journal::KEY));
+        // A checksum and a sequence number come first.
+        journal::JournalRef::decode(read.ok()??.get(12..)?)?
     }
 
     fn ring(&self, ring: RingName) -> &sled::Tree {
@@ -427,9 +445,17 @@ impl Disk {
         Ok(())
     }
 
-    /// Frees the preallocated blocks.
+    /// Frees the preallocated blocks, except those up to the end of sled's last segment: it writes
+    /// them when it opens, and another process might take them first.
     pub fn release_preallocated(&self) {
-        if let Err(error) = self.file.metadata().and_then(|file| self.file.set_len(file.len())) {
+        let released = self.file.metadata().and_then(|file| {
+            let kept = file.len().next_multiple_of(SEGMENT_BYTES as u64);
+            // Only the second call truncates. ext4 reuses the blocks after its next commit.
+            self.file.set_len(kept)?;
+            self.file.set_len(kept)?;
+            self.file.sync_all()
+        });
+        if let Err(error) = released {
             tracing::debug!(%error, "cannot release the headroom");
         }
     }

@@ -93,6 +93,11 @@ impl Format {
         Ok(Self { stored: Mutex::new(stored), target })
     }
 
+    /// The file's path, and what it should hold.
+    pub fn file(&self, directory: &Path) -> (std::path::PathBuf, String) {
+        (directory.join(FILE_NAME), self.stored.lock().map(Content::text).unwrap_or_default())
+    }
+
     /// Whether the file exists.
     pub fn exists(&self) -> bool {
         self.stored.lock().is_some()

@@ -19,7 +19,7 @@ use super::disk::Disk;
 use super::files::{allocate, is_out_of_space};
 use super::space::disk_space;
 use std::fs::File;
-use std::os::unix::fs::OpenOptionsExt;
+use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
@@ -55,6 +55,27 @@ pub fn keep_reserve(directory: &Path) {
     };
     if let Err(error) = outcome {
         tracing::debug!(%error, "cannot create the reserve");
+    }
+}
+
+/// Whether `bytes` can be allocated. Near the limit only a trial tells: ext4 reports blocks as free
+/// to root that it keeps for itself.
+pub fn has_room(directory: &Path, bytes: u64) -> bool {
+    const UNUSABLE_BYTES_MAX: u64 = 16 << 20;
+    let free = disk_space(directory).map_or(u64::MAX, |space| space.free);
+    if !(bytes..bytes + UNUSABLE_BYTES_MAX).contains(&free) {
+        return free >= bytes;
+    }
+    let path = directory.join(RESERVE).with_extension("tmp");
+    let trial = File::create(&path).and_then(|file| allocate(&file, 0, bytes));
+    release(&path);
+    !trial.is_err_and(|error| is_out_of_space(&error))
+}
+
+/// Removes a reserve that was copied without its blocks, so that it is created again.
+pub fn remove_hollow_reserve(directory: &Path) {
+    if directory.join(RESERVE).metadata().is_ok_and(|file| file.blocks() * 512 < SWITCH_BYTES) {
+        free_reserve(directory);
     }
 }
 

@@ -65,7 +65,7 @@ const BUFFER_BYTES: usize = 256 << 10;
 /// The Db's reference to its journal.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct JournalRef {
-    id: u64,
+    pub(super) id: u64,
     epoch: u64,
     pub(super) path: PathBuf,
 }
@@ -77,7 +77,7 @@ impl JournalRef {
     }
 
     /// Decodes the output of [`Journal::mark`] or [`CLOSED`]; `None` for other bytes.
-    fn decode(bytes: &[u8]) -> Option<Option<Self>> {
+    pub(super) fn decode(bytes: &[u8]) -> Option<Option<Self>> {
         if bytes == CLOSED {
             return Some(None);
         }
@@ -450,6 +450,16 @@ fn predates(file: &Bytes, [id, epoch, _]: RecordId) -> bool {
         Some(([journal_id, record_epoch, ..], _)) => journal_id != id || record_epoch < epoch,
         None => file.iter().all(|byte| *byte == 0),
     }
+}
+
+/// Whether a journal in use holds all records up to `last_durable`. Later ones may be half written.
+pub fn is_intact(file: &Bytes, mark: &JournalRef, last_durable: Option<RecordId>) -> bool {
+    let has_records = |last @ [id, epoch, number]: RecordId| {
+        id != mark.id
+            || !predates(file, last)
+                && (epoch != mark.epoch || number < read(file, id, epoch).0.records)
+    };
+    file.len() >= JOURNAL_BYTES && last_durable.is_none_or(has_records)
 }
 
 /// Reads the previous run's journal at `path` and checks that it is complete.

@@ -37,6 +37,8 @@ struct RecentSyncs {
     running: Option<Instant>,
     /// Since when the writer has been working on segments without finishing a sync.
     writing: Option<Instant>,
+    /// Since when a probe of the idle disk has been running.
+    probing: Option<Instant>,
     /// When each sync began and how long it took, the oldest first.
     last: std::collections::VecDeque<(Instant, Duration)>,
 }
@@ -63,6 +65,22 @@ impl EngineMetrics {
     /// Records whether the writer works on segments, where a stalled disk blocks any call.
     pub(super) fn set_writing(&self, is_writing: bool) {
         self.recent.lock().writing = is_writing.then(Instant::now);
+    }
+
+    pub(super) fn set_probing(&self, is_probing: bool) {
+        self.recent.lock().probing = is_probing.then(Instant::now);
+    }
+
+    /// Whether a write, a sync or a probe has been running for `timeout`.
+    pub fn hangs(&self, timeout: Duration) -> bool {
+        let recent = self.recent.lock();
+        let mut running = [recent.running, recent.writing, recent.probing].into_iter().flatten();
+        running.any(|began| began.elapsed() >= timeout)
+    }
+
+    /// Whether a sync has ended within `period`.
+    pub fn has_synced_within(&self, period: Duration) -> bool {
+        self.recent.lock().last.back().is_some_and(|(began, took)| began.elapsed() < *took + period)
     }
 
     /// Whether the disk is slow: the last three syncs each took at least `slow` and the newest
@@ -120,6 +138,7 @@ mod tests {
         let begin = Instant::now();
         let at = |secs: u64| begin + Duration::from_secs(secs);
         let took = |last: &[(u64, u64)], running: Option<u64>| RecentSyncs {
+            probing: None,
             running: running.map(at),
             writing: None,
             last: last

@@ -20,6 +20,7 @@
 //! | `open`, `start` | crash recovery: read-only verification, then repair |
 //! | `sled_reader` | read-only parser of sled's files |
 //! | `reclaim`, `relocate`, `copy` | returning space; online defragmentation |
+//! | `scrub`, `uncached` | verification of the files in use, past the page cache |
 //! | `space`, `headroom` | free space and disk-full protection |
 
 mod body;
@@ -47,12 +48,14 @@ mod readable;
 mod reclaim;
 mod relocate;
 mod replay;
+mod scrub;
 mod sections;
 mod segments;
 mod sled_reader;
 mod space;
 mod start;
 mod store_path;
+mod uncached;
 mod writer;
 
 pub use content::{FrameId, LogEntry, Recovered, RecoveryEvent, Span, StateFrame};
@@ -65,6 +68,7 @@ pub use options::{Compression, Faults, Options, StorageFormat};
 pub use sections::{Cut, FindCuts};
 pub use space::{Space, disk_space, format_mib, free_bytes};
 pub use start::VerifiedStore;
+pub use uncached::{Pace, ScrubError};
 
 use crate::error::StorageError;
 use crate::measure::Measures;
@@ -412,18 +416,6 @@ impl Engine {
         self.locate(id.0).map_or(Ok(None), |(disk, location)| location.read(&disk, id.0, revisions))
     }
 
-    /// Like [`Self::read_state`], but also checks that a restart would find the frame's segment.
-    pub fn verify_state(&self, id: FrameId) -> Result<Option<Bytes>, StorageError> {
-        if let Some((_, location)) = self.locate(id.0)
-            && let FrameLocation::Segment { record, .. } = &location
-            && record.is_misplaced()
-            && self.shared().state.lock().get(&id.0) == Some(&location)
-        {
-            return Err(record.damaged("its segment is missing or was replaced"));
-        }
-        self.read_state(id)
-    }
-
     fn locate(&self, id: u64) -> Option<(Arc<Disk>, FrameLocation)> {
         let disk = self.shared().disk.read();
         let location = self.shared().state.lock().get(&id).cloned()?;
@@ -484,6 +476,14 @@ impl Engine {
     /// Drains the queue and stops the writer. The directory's lock is released when the last
     /// clone is dropped.
     pub fn close(&self) -> Result<(), StorageError> {
+        if self.shared().is_open.load(Ordering::Relaxed)
+            && !self.shared().queue.is_closed()
+            && self.shared().failure.borrow().is_none()
+            && let Err(ScrubError::Lost(error) | ScrubError::Postponed(error)) =
+                self.restore_deleted()
+        {
+            tracing::warn!(%error, "cannot restore a deleted file");
+        }
         self.shared().queue.close();
         if let Some(thread) = self.inner.thread.lock().take() {
             thread

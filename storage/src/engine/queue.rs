@@ -56,6 +56,8 @@ pub enum Job {
     Seal,
     /// Changes nothing, and is complete when everything before it is durable.
     Sync(Completion),
+    /// Writes `CURRENT` and `FORMAT` again.
+    Pointers(Completion),
     /// Makes an installed snapshot the current Db.
     Switch(Box<IncomingDb>, SwitchPositions, Completion),
     /// Makes a copy of the current Db the current one.
@@ -294,6 +296,7 @@ impl Job {
             | Self::Purge(_, done)
             | Self::Vote(_, done)
             | Self::Sync(done)
+            | Self::Pointers(done)
             | Self::Switch(_, _, done)
             | Self::Move(_, done)
             | Self::Journal(_, done) => {

@@ -135,7 +135,7 @@ impl Engine {
     }
 
     /// Queues a frame for the last segment, and returns its size.
-    fn move_frame(&self, id: u64) -> Result<u64, StorageError> {
+    pub(super) fn move_frame(&self, id: u64) -> Result<u64, StorageError> {
         let Some((disk, location)) = self.locate(id) else { return Ok(0) };
         let bytes = location.bytes();
         if let Some((header, parts)) = location.read_parts(&disk, id)? {

@@ -2,7 +2,7 @@
 //! directory is overwritten or removed before this.
 
 use super::disk::{INSERTED_BYTES_MIN, RingName, UNSYNCED_BYTES_MAX};
-use super::headroom::free_reserve;
+use super::headroom::{free_reserve, has_room, remove_hollow_reserve};
 use super::journal;
 use super::replay::ReplayedJournal;
 use super::writer::Writer;
@@ -50,11 +50,12 @@ impl VerifiedStore {
         if let Some(segments) = writer.disk.segments() {
             segments.repair(writer.disk.was_closed())?;
         }
+        remove_hollow_reserve(directory.path());
         // sled writes a small file when it opens a Db.
-        if directory.free_bytes().is_some_and(|free| free < OPEN_BYTES) {
+        if !has_room(directory.path(), OPEN_BYTES) {
             free_reserve(directory.path());
         }
-        if directory.free_bytes().is_some_and(|free| free < FULL_BYTES) {
+        if !has_room(directory.path(), FULL_BYTES) {
             writer.disk.release_preallocated();
         }
         directory.format().begin_conversion(directory.path())?;

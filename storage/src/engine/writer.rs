@@ -24,7 +24,7 @@ mod switch;
 use super::body::StoredPart;
 use super::db_writer::DbWriter;
 use super::disk::{Disk, INSERTED_BYTES_MIN, RingName, Slots, UNSYNCED_BYTES_MAX};
-use super::files::failed;
+use super::files::{failed, write_durably};
 use super::journal::{self, Journal};
 use super::log::{LogFrame, LogFrameBuilder, decode_entries};
 use super::queue::Job;
@@ -351,6 +351,12 @@ impl Writer {
             Job::Sync(done) => {
                 self.wait(done);
                 self.commit_segments()
+            }
+            Job::Pointers(done) => {
+                let number = self.shared.current_db.load(Ordering::Acquire);
+                let pointers = self.shared.directory.pointers(number);
+                done(pointers.iter().try_for_each(|(path, text)| write_durably(path, text)));
+                Ok(())
             }
             Job::Switch(incoming, to, done) => {
                 self.wait(done);

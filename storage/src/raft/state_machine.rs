@@ -167,6 +167,14 @@ impl StateMachine {
             (Some(command), Some(translator)) => {
                 translator.translate(&self.state, at, command.into_bytes())?
             }
+            (Some(command), None) if !crate::command::is_intact(command.bytes()) => {
+                let what = format!("log entry {}", at.index);
+                return Err(damaged(
+                    &self.engine.directory(),
+                    &what,
+                    "its checksum does not match",
+                ));
+            }
             (Some(command), None) => {
                 Some(Proposal::decode(command.into_bytes()).map_err(|error| {
                     StorageError::UnknownCommand { index: at.index, detail: error.to_string() }

@@ -54,10 +54,6 @@ pub trait Frames: Send + Sync {
         id: FrameId,
         revisions: &RangeInclusive<i64>,
     ) -> Result<Option<Bytes>, StorageError>;
-    /// Like [`Self::read_state`], but also verifies what a restart needs to find the frame.
-    fn verify_state(&self, id: FrameId) -> Result<Option<Bytes>, StorageError> {
-        self.read_state(id)
-    }
     /// Blocks until the queue and the disk can take more frames. Hold no lock that Raft needs.
     fn make_room(&self) {}
 }
@@ -78,9 +74,6 @@ impl Frames for Engine {
         revisions: &RangeInclusive<i64>,
     ) -> Result<Option<Bytes>, StorageError> {
         Engine::read_revisions(self, id, revisions)
-    }
-    fn verify_state(&self, id: FrameId) -> Result<Option<Bytes>, StorageError> {
-        Engine::verify_state(self, id)
     }
     fn make_room(&self) {
         self.wait_for_queue();

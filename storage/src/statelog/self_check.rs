@@ -25,7 +25,7 @@ impl StateLog {
         let Some(info) = self.table.read().from_index(index) else { return Ok(None) };
         let body = self
             .frames
-            .verify_state(info.id)?
+            .read_state(info.id)?
             .ok_or_else(|| recovery::damaged(info.id, "it is missing"))?;
         let bytes = body.len();
         let mut units = Units::new(body);

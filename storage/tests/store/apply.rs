@@ -246,3 +246,23 @@ async fn a_lease_that_expires_is_no_other_one_with_its_id() {
     member.apply(expire(second)).await.expect("it is meant");
     assert_eq!((granted(&member), member.value("k")), (None, None));
 }
+
+#[tokio::test]
+async fn an_entry_that_has_changed_since_its_proposal_is_not_applied() {
+    use rusd_storage::command::{EncodedProposal, Proposal, proposal};
+    use rusd_storage::raft::types::{Command, Payload};
+    let directory = tempfile::tempdir().expect("a directory");
+    let mut member = Member::open(directory.path());
+    let command = Some(proposal::Command::Put(put("key", "2", 0)));
+    let encoded = EncodedProposal::with_checksum(&Proposal { command, ..Proposal::default() });
+    let mut bytes = encoded.expect("valid").bytes().to_vec();
+    for is_intact in [true, false] {
+        let command = Some(Command::logged(bytes.clone().into()));
+        assert_eq!(
+            member.apply_payload(Payload { command, membership: None }).await.is_ok(),
+            is_intact
+        );
+        assert_eq!(member.value("key").as_deref(), Some("2"));
+        *bytes.last_mut().expect("a value") ^= 1;
+    }
+}

@@ -7,6 +7,7 @@
 //! |---|---|
 //! | `engine`, `engine_scale` | frames: ordering and sizes |
 //! | `segments` | damaged segments, and the cleaning of freed frames |
+//! | `scrub` | files that are damaged or deleted while in use |
 //! | `journal` | the write-ahead log on another disk |
 //! | `format` | compression, and the conversion between storage formats |
 //! | `untouched` | read-only and failed opens change no file |
@@ -42,6 +43,7 @@ mod online_defrag;
 mod raft;
 mod resume;
 mod revision_exhaustion;
+mod scrub;
 mod segments;
 mod self_check;
 mod snapshot;

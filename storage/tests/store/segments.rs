@@ -5,7 +5,8 @@ use crate::untouched::files;
 use bytes::Bytes;
 use rand::{RngExt, SeedableRng, rngs::StdRng};
 use rusd_storage::engine::{
-    Completion, Engine, FRAME_BYTES_MAX, FrameId, Options, RecoveryEvent, Span, StateFrame,
+    Completion, Engine, FRAME_BYTES_MAX, FrameId, Options, RecoveryEvent, ScrubError, Span,
+    StateFrame,
 };
 use rusd_storage::{LogPosition, StorageError};
 use rusd_testkit::store::copies::copy;
@@ -171,7 +172,32 @@ fn a_segment_that_is_damaged_in_use_is_named_and_never_misread() {
                 Err(error) => assert_names(Some(error), &path),
             }
         }
-        assert_names(frames.keys().find_map(|id| engine.verify_state(*id).err()), &path);
+        let is_readable = frames.keys().all(|id| engine.read_state(*id).is_ok());
+        match engine.scrub_segments(&|_| true) {
+            Err(ScrubError::Lost(error)) if !is_readable => assert_names(Some(error), &path),
+            result => {
+                result.expect("the open file is written again");
+                drop(engine);
+                assert!(open(directory.path(), options()).expect("it is intact").1 == frames);
+            }
+        }
+    }
+}
+
+#[test]
+fn damage_in_a_freed_frame_is_harmless_to_the_scrub() {
+    for (damage, rewrites) in [(Damage::FlippedBody, 0), (Damage::FlippedLength, 1)] {
+        let directory = filled(0);
+        let (engine, mut frames) = open(directory.path(), options()).expect("it is intact");
+        let freed: Vec<FrameId> = frames.keys().copied().step_by(3).take(2).collect();
+        frames.retain(|id, _| !freed.contains(id));
+        engine.replace_state(None, freed);
+        wait(|done| engine.sync(done));
+        damage.make(directory.path(), 1, directory.path()).expect("it is damaged");
+        engine.scrub_segments(&|_| true).expect("nothing is lost");
+        assert_eq!(engine.measures().scrub.rewrites.get(), rewrites, "{damage:?}");
+        drop(engine);
+        assert!(open(directory.path(), options()).expect("it is intact").1 == frames);
     }
 }
 
@@ -251,7 +277,7 @@ fn readers_and_frees_race_with_cleaning() {
         while !cleaner.is_finished() {
             let frames = kept.lock().clone();
             for (id, body) in frames {
-                assert!(engine.verify_state(id).expect("no false alarm") == Some(body), "{id:?}");
+                assert!(engine.read_state(id).expect("no false alarm") == Some(body), "{id:?}");
             }
         }
     });

@@ -3,6 +3,7 @@
 
 use crate::fault::world::{Spec, World, with_world};
 use crate::trial::{Load, Trial};
+use rusd_testkit::client::http_request;
 use rusd_testkit::eventually;
 use rusd_testkit::shim::Shim;
 use rusd_testkit::values::incompressible;
@@ -189,6 +190,43 @@ fn a_leader_whose_disk_hangs_transfers_leadership() {
     });
 }
 
+/// Waits until a member answers each path with this HTTP status.
+async fn wait_status(world: &World, member: usize, paths: [&str; 2], status: u16) {
+    let url = world.cluster.members[member].client_url();
+    for path in paths {
+        let has_status = || async {
+            http_request(&url, "GET", path, "").await.filter(|(found, _)| *found == status)
+        };
+        eventually(&format!("{status} for {path}"), has_status).await;
+    }
+}
+
+#[test]
+fn an_idle_cluster_whose_disks_hang_is_alive_but_not_ready() {
+    with_world(Spec::new(3, 8).shim(), |world| async move {
+        if world.shims.is_empty() {
+            return;
+        }
+        let leader = world.wait_leader().await;
+        for follower in (0..3).filter(|member| *member != leader) {
+            world.wait_writes(follower).await;
+        }
+        for follower in (0..3).filter(|member| *member != leader) {
+            world.shims[follower].stall();
+        }
+        for member in 0..3 {
+            wait_status(&world, member, ["/readyz", "/health"], 503).await;
+            wait_status(&world, member, ["/livez", "/health?serializable=true"], 200).await;
+        }
+        for shim in &world.shims {
+            shim.heal();
+        }
+        for member in 0..3 {
+            wait_status(&world, member, ["/readyz", "/health"], 200).await;
+        }
+    });
+}
+
 /// Otherwise the retries of clients would fill its disk.
 #[test]
 fn a_leader_stops_appending_while_its_followers_disks_hang() {
@@ -258,6 +296,7 @@ fn a_full_disk_rejects_writes_until_space_is_freed() {
         .await;
         let ended = world.cluster.members[0].process().exit_status();
         assert!(ended.is_none(), "{ended:?}");
+        wait_status(&world, 0, ["/livez", "/health?serializable=true"], 200).await;
         world.disks[0].make_room();
         writer.check(&world, 0).await;
         world.wait_writes(0).await;

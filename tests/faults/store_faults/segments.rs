@@ -5,6 +5,8 @@ use crate::store_faults::offline::{INSPECTIONS, offline};
 use crate::store_faults::store::{Store, alter, differences, tree};
 use rusd_storage::error::REPLACE_ADVICE;
 use rusd_testkit::client::Client;
+use rusd_testkit::cluster::Cluster;
+use rusd_testkit::disk::Disk;
 use rusd_testkit::process::tail;
 use rusd_testkit::shim::Shim;
 use rusd_testkit::values::incompressible;
@@ -103,4 +105,35 @@ async fn a_failed_write_or_sync_of_a_segment_ends_service_and_loses_nothing() {
     for key in acknowledged {
         assert!(client.get(key.clone()).await.expect("a read") == Some(value(&key)), "{key}");
     }
+}
+
+/// The value is in a segment and in sled's file.
+#[tokio::test]
+async fn damage_below_the_page_cache_is_repaired_before_the_next_reboot() {
+    let mut cluster = Cluster::prepare(1, &[]);
+    let mut disk = match Disk::new(cluster.root(), "rotting", 128) {
+        Ok(disk) => disk,
+        Err(error) => return skipped("damage below the page cache", &error),
+    };
+    cluster.members[0].data_dir = disk.path().join("data");
+    cluster.start(0);
+    cluster.wait_ready(0).await;
+    let value = incompressible("rotting", 20_000);
+    let client = Client::long_timeout(&cluster.members[0].client_url());
+    client.put("key", value.clone()).await.expect("a put");
+    cluster.terminate(0).await;
+    // One of the two may span blocks that are not adjacent.
+    assert!(disk.flip_on_device(&value[500..516]) + disk.flip_on_device(&value[600..616]) >= 2);
+    cluster.start(0);
+    eventually("a pass that rewrites both files", || async {
+        cluster.metric(0, "rusd_scrub_last_pass").await.filter(|at| *at > 0.0)?;
+        cluster.metric(0, "rusd_scrub_rewritten_files_total").await.filter(|files| *files >= 2.0)
+    })
+    .await;
+    cluster.kill(0);
+    disk.repower();
+    cluster.start(0);
+    cluster.wait_ready(0).await;
+    assert!(client.get("key").await.expect("a read") == Some(value.into_bytes()));
+    drop((cluster, disk));
 }

@@ -173,7 +173,7 @@ fn message() -> BoxedStrategy<Line> {
         3 => ask.prop_map(move |message| line("pre-vote", &|| message.encode_to_vec())),
         1 => transfer.prop_map(move |message| line("transfer", &|| message.encode_to_vec())),
         1 => vote().prop_map(move |vote| line("progress", &|| pb::SnapshotProgressRequest { vote }.encode_to_vec())),
-        8 => vec(forwarded, 0..4).prop_map(move |proposals| line("forward", &|| pb::ForwardRequest { proposals: proposals.clone() }.encode_to_vec())),
+        8 => vec(forwarded, 0..4).prop_map(move |proposals| line("forward", &|| pb::ForwardRequest { number: 1, proposals: proposals.clone() }.encode_to_vec())),
         4 => (proposal(), any::<bool>())
             .prop_map(move |(proposal, again)| line("change", &|| pb::ChangeMemberRequest { proposal: proposal.clone(), again }.encode_to_vec())),
         1 => number().prop_map(move |granted_term| line("read-index", &|| pb::ReadIndexRequest { granted_term }.encode_to_vec())),

@@ -1,11 +1,11 @@
 //! Full disks. No member may exit, and an operator must be able to recover with deletions,
-//! compaction, `defrag` and `alarm disarm`.
+//! compaction and `defrag`.
 
 use super::{alarms, compact, defragment, disarm, is_refused};
 use futures::{FutureExt, StreamExt, TryStreamExt};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
-use rusd::pb::etcdserverpb::DeleteRangeRequest;
+use rusd::pb::etcdserverpb::{DefragmentRequest, DeleteRangeRequest};
 use rusd_testkit::client::Client;
 use rusd_testkit::cluster::Cluster;
 use rusd_testkit::disk::Disk;
@@ -109,20 +109,56 @@ async fn reads_work_on_a_disk_that_others_filled() {
     assert!(client.get("r/99").await.expect("a read").is_some());
     delete_all(&client).await;
     compact(&client).await;
-    // It also starts on a full disk.
+    // It also starts on a disk that stays full, with a new file that sled then extends.
+    disks[0].top_up();
+    let defragmented = client.maintenance.clone().defragment(DefragmentRequest {}).await;
+    println!("{defragmented:?}");
     cluster.kill(0);
+    disks[0].top_up();
     cluster.start(0);
     cluster.wait_ready(0).await;
     assert_eq!(client.get("r/99").await.expect("a read"), None);
     assert_eq!(alarms(&client).await.len(), 1);
+    // The alarm clears itself, even if the member has not seen the disk low since its start.
+    cluster.kill(0);
     disks[0].make_room();
-    let put = || async {
-        disarm(&client).await;
-        client.put("after", "v").await.ok()
-    };
+    cluster.start(0);
+    let put = || async { client.put("after", "v").await.ok() };
     eventually("a put after the alarm", put).await;
     let status = cluster.terminate(0).await;
     println!("{status}");
+    drop((cluster, disks));
+}
+
+#[tokio::test]
+async fn the_alarm_lasts_only_while_no_quorum_has_room() {
+    let Some((mut cluster, disks)) = on_disks("followers on low disks", 3).await else { return };
+    cluster.make_leader(0).await;
+    let client = cluster.client(0);
+    for disk in &disks[1..] {
+        disk.fill_but(10);
+    }
+    eventually("a refusal", || async { client.put("k", "v").await.err().filter(is_refused) }).await;
+    disks[1].make_room();
+    eventually("a put", || async { client.put("k", "v").await.ok() }).await;
+    all_run(&mut cluster);
+    drop((cluster, disks));
+}
+
+#[tokio::test]
+async fn a_small_volume_keeps_the_log_for_a_member_that_restarts() {
+    let Some((mut cluster, disks)) = on_disks("log on a small disk", 3).await else { return };
+    cluster.make_leader(0).await;
+    let client = Client::long_timeout(&cluster.members[0].client_url());
+    cluster.kill(2);
+    // More than is kept while all members are there.
+    for number in 0..20 {
+        let value = incompressible(number, 1_000_000);
+        eventually("a put", || async { client.put("k", value.clone()).await.ok() }).await;
+    }
+    cluster.start(2);
+    cluster.wait_ready(2).await;
+    assert!(!cluster.log(2).contains("snapshot installed"));
     drop((cluster, disks));
 }
 

@@ -9,7 +9,7 @@
 use std::fs::File;
 use std::io::Write;
 use std::os::fd::AsRawFd;
-use std::os::unix::fs::MetadataExt;
+use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
@@ -110,6 +110,25 @@ impl Disk {
     pub fn allow_writes(&mut self, allowed: bool) {
         run(if allowed { "mount -o remount,rw" } else { "mount -o remount,ro" }, &[&self.mount])
             .expect("it is mounted");
+    }
+
+    /// Flips a bit in each copy of `text` on the device, below the page cache, and counts them.
+    pub fn flip_on_device(&self, text: &str) -> usize {
+        run("sync -f", &[&self.mount]).expect("it is mounted");
+        let mut grep = Command::new("grep");
+        let found = grep
+            .env("LC_ALL", "C")
+            .args(["-obaFe", text])
+            .arg(&self.image)
+            .output()
+            .expect("grep starts");
+        let found = String::from_utf8_lossy(&found.stdout);
+        let image = File::options().write(true).open(&self.image).expect("the image");
+        for line in found.lines() {
+            let offset = line.split(':').next().and_then(|offset| offset.parse().ok());
+            image.write_all_at(&[text.as_bytes()[0] ^ 1], offset.expect(line)).expect("it writes");
+        }
+        found.lines().count()
     }
 
     /// Fills the disk to the last block.

@@ -2,11 +2,18 @@
 //! member's own use: its store, snapshots and peer connections. At the limit nothing is rejected;
 //! new connections wait in the kernel's accept backlog, as in etcd.
 
+use rusd_storage::engine::Engine;
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::sync::{Arc, LazyLock};
+use std::time::Duration;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 /// File descriptors that accepted connections never use. etcd reserves as many.
 const RESERVED_FDS: usize = 150;
+/// How many of those are for the segments of a store.
+const RESERVED_SEGMENT_FDS: usize = 50;
+/// How often the segments are counted.
+const SEGMENT_POLL_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Process-wide, like the file descriptor limit.
 static LIMITER: LazyLock<ConnLimiter> = LazyLock::new(|| ConnLimiter::of(open_files_max()));
@@ -28,6 +35,48 @@ struct ConnLimiter {
     all: Arc<Semaphore>,
     clients: Arc<Semaphore>,
     clients_max: usize,
+    /// The clients' permits that segments have taken.
+    lent: AtomicUsize,
+}
+
+/// The permits for the segments of one store.
+struct SegmentPermits<'a> {
+    limiter: &'a ConnLimiter,
+    permits: Vec<ConnPermit>,
+}
+
+impl SegmentPermits<'_> {
+    /// Waits for the permits, like a client. Clients keep at least half of theirs.
+    async fn resize(&mut self, segments: usize) {
+        let wanted = segments.saturating_sub(RESERVED_SEGMENT_FDS);
+        self.truncate(wanted);
+        while self.permits.len() < wanted
+            && self.limiter.lent.load(Relaxed) < self.limiter.clients_max / 2
+        {
+            self.permits.push(self.limiter.acquire(ConnKind::Client).await);
+            self.limiter.lent.fetch_add(1, Relaxed);
+        }
+    }
+
+    fn truncate(&mut self, count: usize) {
+        self.limiter.lent.fetch_sub(self.permits.len().saturating_sub(count), Relaxed);
+        self.permits.truncate(count);
+    }
+}
+
+impl Drop for SegmentPermits<'_> {
+    fn drop(&mut self) {
+        self.truncate(0);
+    }
+}
+
+/// Keeps connections from taking the descriptors of a store's segments, until it is cancelled.
+pub async fn reserve_for_segments(engine: &Engine) {
+    let mut permits = SegmentPermits { limiter: &LIMITER, permits: Vec::new() };
+    loop {
+        permits.resize(engine.segment_count()).await;
+        rusd_network::tick::every(SEGMENT_POLL_INTERVAL).await;
+    }
 }
 
 impl ConnLimiter {
@@ -39,6 +88,7 @@ impl ConnLimiter {
             all: Arc::new(Semaphore::new(capacity)),
             clients: Arc::new(Semaphore::new(clients_max)),
             clients_max,
+            lent: AtomicUsize::new(0),
         }
     }
 
@@ -60,7 +110,9 @@ pub async fn acquire(kind: ConnKind) -> ConnPermit {
 
 /// Returns the number of client connections.
 pub fn clients() -> usize {
-    LIMITER.clients_max.saturating_sub(LIMITER.clients.available_permits())
+    LIMITER
+        .clients_max
+        .saturating_sub(LIMITER.clients.available_permits() + LIMITER.lent.load(Relaxed))
 }
 
 /// Returns the process's file descriptor limit.
@@ -72,6 +124,16 @@ pub fn open_files_max() -> usize {
 mod tests {
     use super::*;
     use futures::FutureExt;
+
+    #[test]
+    fn segments_take_up_to_half_of_the_permits_of_clients() {
+        let limiter = ConnLimiter::of(RESERVED_FDS + 160);
+        let mut permits = SegmentPermits { limiter: &limiter, permits: Vec::new() };
+        for (segments, left) in [(50, 140), (60, 130), (320, 70), (1, 140)] {
+            permits.resize(segments).now_or_never().expect("permits are free");
+            assert_eq!(limiter.clients.available_permits(), left);
+        }
+    }
 
     /// Runs outside a runtime, whose cooperative budget would interrupt this many immediate
     /// acquisitions.

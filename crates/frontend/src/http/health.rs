@@ -10,6 +10,7 @@ use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use rusd_config::names::alarm_name;
+use rusd_server::consensus::commit_stall::Stall;
 use rusd_server::{Error, Server};
 use rusd_storage::command::Range;
 use std::future::Future;
@@ -24,6 +25,14 @@ pub trait HealthTarget: Send + Sync + 'static {
     fn has_leader(&self) -> bool;
     /// Whether the member is a learner.
     fn is_learner(&self) -> bool;
+    /// Why a write would not commit although there is a leader.
+    fn stall(&self) -> Option<Stall> {
+        None
+    }
+    /// Whether a NOSPACE alarm is only for low disks, which etcd has no alarm for.
+    fn is_alarm_for_disks(&self) -> bool {
+        false
+    }
     /// Performs a linearizable or serializable read.
     fn read(&self, linearizable: bool) -> impl Future<Output = Result<(), Error>> + Send;
 }
@@ -37,6 +46,12 @@ impl HealthTarget for Server {
     }
     fn is_learner(&self) -> bool {
         self.consensus.status().is_learner
+    }
+    fn stall(&self) -> Option<Stall> {
+        self.consensus.stall()
+    }
+    fn is_alarm_for_disks(&self) -> bool {
+        self.quota.alarm_clears_itself()
     }
     /// Reads a key. It counts as a range, as in etcd.
     async fn read(&self, linearizable: bool) -> Result<(), Error> {
@@ -200,9 +215,12 @@ impl<M: HealthTarget> HealthChecker<M> {
     /// Returns why the member is unhealthy, or `None`. Checks alarms, then the leader, then a read.
     async fn unhealthy_reason(&self, serializable: bool, excluded: &[String]) -> Option<String> {
         let alarms = self.member.alarms();
+        // This form is a liveness probe, and a restart frees no space.
+        let ignores_space = serializable && self.member.is_alarm_for_disks();
         if let Some(alarm) = alarms
             .into_iter()
             .map(alarm_name)
+            .filter(|name| !(ignores_space && *name == "NOSPACE"))
             .find(|name| !excluded.iter().any(|excluded| excluded == name))
         {
             tracing::warn!(alarm, "serving /health false due to an alarm");
@@ -219,6 +237,12 @@ impl<M: HealthTarget> HealthChecker<M> {
 
     /// Reads a key. As in etcd, the error is the message that a client would get.
     async fn read(&self, linearizable: bool) -> Result<(), String> {
+        // etcd's linearizable read fails when writes do. Ours needs no disk and no large packet.
+        if let Some(stall) =
+            self.member.stall().filter(|_| linearizable && self.member.has_leader())
+        {
+            return Err(format!("writes are stalled: {stall}"));
+        }
         match tokio::time::timeout(self.timeout, self.member.read(linearizable)).await {
             Ok(result) => result.map_err(|error| tonic::Status::from(error).message().to_string()),
             Err(_) => Err("context deadline exceeded".into()),

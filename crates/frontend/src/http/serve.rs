@@ -5,7 +5,7 @@
 //! ones after the grace period.
 
 use super::conn_limit;
-pub use super::conn_limit::{ConnKind, clients};
+pub use super::conn_limit::{ConnKind, clients, reserve_for_segments};
 use super::conn_monitor::{ConnObserver, HEADER_TIMEOUT, MonitoredConn};
 use super::h2_compat::H2Compat;
 pub use super::pings::PingPolicy;

@@ -13,6 +13,11 @@ pub(super) fn read(page: &mut Page, server: &Server) {
         "Whether or not a leader exists. 1 is existence, 0 is not.",
         status.leader != 0,
     );
+    flag(
+        "rusd_writes_stalled",
+        "1 while a write through this member would not commit, although it has a leader.",
+        status.leader != 0 && server.consensus.stall().is_some(),
+    );
     let is_leader = status.leader == server.identity.member_id;
     flag(
         "etcd_server_is_leader",

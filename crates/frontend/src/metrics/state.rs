@@ -88,6 +88,7 @@ fn keys(page: &mut Page, sources: &Sources<'_>, measures: &Measures) {
 
 /// Writes file sizes that etcd has no metrics for, since its log and database are separate files.
 pub(super) fn files(page: &mut Page, engine: &Engine) {
+    scrub(page, &engine.measures().scrub);
     page.gauge(
         "rusd_file_size_bytes",
         "Size of the file that holds log and state.",
@@ -186,6 +187,26 @@ fn checks(page: &mut Page, checks: &Checks) {
         "rusd_self_check_failures_total",
         "Number of inconsistencies found by the self-check. After one, this member stops serving.",
         &checks.failures,
+    );
+}
+
+fn scrub(page: &mut Page, scrub: &rusd_storage::measure::Scrub) {
+    page.counter("rusd_scrub_read_bytes_total", "Bytes that the scrub has read.", &scrub.bytes);
+    page.counter(
+        "rusd_scrub_rewritten_files_total",
+        "Damaged or deleted files that the scrub has written again.",
+        &scrub.rewrites,
+    );
+    let is_failing = scrub.is_failing.load(std::sync::atomic::Ordering::Relaxed);
+    page.gauge(
+        "rusd_scrub_failing",
+        "1 if the latest pass of the scrub has left a file damaged or unread.",
+        u8::from(is_failing).into(),
+    );
+    page.gauge(
+        "rusd_scrub_last_pass",
+        "The unix time of the last complete pass of the scrub. Resets to 0 on start.",
+        unix_time_ago(scrub.since_last()),
     );
 }
 

@@ -207,6 +207,7 @@ Exits with 0 if the cluster is healthy, and 1 if something needs attention.
     hash              hash, revision, compact_revision
     alarms[]          name, member_id
     history_conflicts how many peers hold another history of the cluster
+    are_writes_stalled, last_scrub, is_scrub_failing
     is_backup_failing null without scheduled backups
     continuous_backup null without one; oldest_restorable_revision,
                       oldest_restorable_age_secs, newest_restorable_revision,

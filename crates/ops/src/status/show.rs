@@ -29,6 +29,7 @@ pub fn width() -> usize {
 pub fn show(cluster: &Cluster, findings: &[Finding], now_secs: i64, width: usize) -> OutputBuffer {
     let mut text = OutputBuffer::default();
     table(&mut text, &cluster.members, now_secs, width);
+    scrubs(&mut text, &cluster.members, now_secs, width);
     if let Some((_, backup)) = rusd_health::continuous_backup_of(cluster.members.iter()) {
         text.line(format!("\nContinuous backup: {backup}."));
     }
@@ -57,6 +58,19 @@ pub fn show(cluster: &Cluster, findings: &[Finding], now_secs: i64, width: usize
         wrapped(&mut text, &format!("Note: {note}"), width);
     }
     text
+}
+
+fn scrubs(text: &mut OutputBuffer, members: &[Member], now_secs: i64, width: usize) {
+    let describe = |member: &Member| match member.last_scrub {
+        Some(at) => format!("{} {} ago", member.name, days(now_secs.saturating_sub(at))),
+        None => format!("{} none yet", member.name),
+    };
+    let scrubbing = members.iter().filter(|member| member.is_scrub_failing.is_some());
+    let each: Vec<String> = scrubbing.map(describe).collect();
+    if !each.is_empty() {
+        text.line("");
+        wrapped(text, &format!("Last complete scrub: {}.", each.join(", ")), width);
+    }
 }
 
 fn verdict(text: &mut OutputBuffer, name: &str, canary: &Canary, width: usize) {

@@ -63,7 +63,9 @@ fn healthy_cluster_has_no_findings() {
 fn each_fault_has_a_named_finding() {
     let alarm = |name: &str, of: &str| Alarm { name: name.into(), member_id: of.into() };
     type Change<'a> = &'a dyn Fn(&mut Cluster);
-    let cases: [(&str, &str, Change<'_>); 23] = [
+    let cases: [(&str, &str, Change<'_>); _] = [
+        ("writes_stalled", "a", &|cluster| cluster.members[0].are_writes_stalled = Some(true)),
+        ("scrub", "a", &|cluster| cluster.members[0].is_scrub_failing = Some(true)),
         ("history_conflict", "a", &|cluster| cluster.members[0].history_conflicts = Some(1)),
         ("backup", "a", &|cluster| cluster.members[0].is_backup_failing = Some(true)),
         ("member_lags", "b", &|cluster| cluster.members[1].behind_entries = Some(3)),

@@ -14,6 +14,19 @@ use std::time::{Duration, Instant};
 
 /// Delay after a leader transfer, successful or not.
 const TRANSFER_COOLDOWN: Duration = Duration::from_secs(30);
+/// With the default timeouts, a disk that hangs is reported within 15 s.
+const PROBE_INTERVAL: Duration = Duration::from_secs(5);
+
+/// Probes the disk of an idle member, whose health would otherwise not depend on it.
+pub async fn probe(server: &Server) {
+    loop {
+        tick::every(PROBE_INTERVAL).await;
+        if !server.engine.metrics().has_synced_within(PROBE_INTERVAL / 5) {
+            let engine = server.engine.clone();
+            let _ = tokio::task::spawn_blocking(move || engine.probe_disk()).await;
+        }
+    }
+}
 
 /// Whether the disk is slow.
 pub fn is_slow(engine: &Engine, election_timeout: Duration) -> bool {

@@ -4,6 +4,7 @@
 #[doc(hidden)]
 pub use super::reclaim::{defragment, run as reclaim};
 
+use super::disk_alarm::DiskAlarm;
 use crate::Server;
 use crate::requests::quota;
 use rusd_network::tick;
@@ -11,8 +12,6 @@ use rusd_storage::command::AlarmType;
 use rusd_storage::engine::{Engine, Space, format_mib};
 use std::time::{Duration, Instant};
 
-/// A member that has been unreachable for less than this may be restarting.
-const RESTART_GRACE_PERIOD: Duration = Duration::from_secs(30);
 /// A disk that stays low for this long raises the alarm, even if garbage is still being reclaimed.
 const RECLAIM_TIMEOUT: Duration = Duration::from_secs(60);
 /// Warn when free space falls below this multiple of the alarm threshold, and again each time it
@@ -25,8 +24,9 @@ const QUOTA_WARNING_TENTHS: u64 = 8;
 /// Measures the store and its disk, warns, and raises the NOSPACE alarm when either is full. Polls,
 /// because other processes can also fill the disk.
 pub async fn watch(server: &Server) {
-    let (mut free_at_warning, mut fullness, mut dependency) =
-        (u64::MAX, 0, QuorumDependency::default());
+    let mut free_at_warning = u64::MAX;
+    let mut fullness = 0;
+    let mut disk_alarm = DiskAlarm::new(server);
     let mut had_room_at = Instant::now();
     loop {
         let is_collecting = server.state.store().can_compact();
@@ -46,11 +46,8 @@ pub async fn watch(server: &Server) {
         if let Some(limit) = server.config.quota_bytes {
             fullness = warn_of_quota(server, limit, fullness);
         }
-        server.quota.set_quorum_needs_disk(dependency.must_stop_writes(server));
-        if (is_exhausted && server.quota.is_disk_full(server))
-            || (server.quota.is_exceeded(server).await
-                && !server.state.has_alarm(AlarmType::Nospace))
-        {
+        disk_alarm.update(server).await;
+        if server.quota.is_exceeded(server).await && !server.state.has_alarm(AlarmType::Nospace) {
             quota::raise(server).await;
         }
         tick::next().await;
@@ -79,41 +76,6 @@ fn check_disk(engine: &Engine, is_collecting: bool) -> (Option<Space>, DiskState
         .is_some_and(|(space, free)| free + space.low() / 4 >= engine.low_bytes(space));
     let is_reclaiming = has_margin && (had_garbage || engine.needs_reclaim());
     (space, if is_reclaiming { DiskState::Reclaiming } else { DiskState::Exhausted })
-}
-
-/// Decides whether the quorum depends on this member's disk. If one disk of three is full, only
-/// that member falls behind, as in etcd.
-#[derive(Default)]
-struct QuorumDependency {
-    /// Since when too few other voters have been available.
-    since: Option<Instant>,
-}
-
-impl QuorumDependency {
-    /// Whether low disk space here must stop all writes, because too many other voters are also low
-    /// or have long been unreachable.
-    fn must_stop_writes(&mut self, server: &Server) -> bool {
-        let (me, presence) = (server.identity.member_id, server.members.presence());
-        let voters: Vec<u64> = server
-            .state
-            .members()
-            .iter()
-            .filter(|member| !member.is_learner)
-            .map(|member| member.id)
-            .collect();
-        let others = || voters.iter().filter(|id| **id != me).map(|id| presence.seen(*id));
-        let (low, gone) = (
-            others().flatten().filter(|seen| seen.disk_is_low).count(),
-            others().filter(Option::is_none).count(),
-        );
-        let needs =
-            |missing: usize| voters.contains(&me) && voters.len() - 1 - missing <= voters.len() / 2;
-        if !needs(low + gone) {
-            self.since = None;
-            return false;
-        }
-        needs(low) || self.since.get_or_insert_with(Instant::now).elapsed() > RESTART_GRACE_PERIOD
-    }
 }
 
 /// Warns if free space has halved since the last warning. Returns the free space at the latest

@@ -92,6 +92,9 @@ impl Consensus {
     /// Starts an election; with `pre_vote`, only if a quorum would vote for this member. openraft
     /// ignores this on a leader or learner.
     pub(super) async fn campaign(&self, pre_vote: bool) {
+        if self.links.contact.gives_way.load(Relaxed) {
+            return;
+        }
         // Errors mean that openraft has stopped, which `track_metrics` reports.
         if let Some(vote) = self
             .vote

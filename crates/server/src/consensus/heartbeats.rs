@@ -170,10 +170,11 @@ impl Consensus {
         counted > voters / 2
     }
 
-    /// Whether this leader has a quorum, or was elected too recently to know.
+    /// Whether this leader has a quorum, or was elected too recently to know, and wants to lead.
     fn holds_quorum(&self) -> bool {
         let period = self.timeouts().round_trip;
-        self.elected.is_within(period) || self.has_quorum_within(period)
+        !self.links.contact.gives_way.load(Relaxed)
+            && (self.elected.is_within(period) || self.has_quorum_within(period))
     }
 
     /// Whether openraft has sent no heartbeat for longer than its longest RPC timeout. It is then

@@ -163,7 +163,7 @@ impl LeaderTransfer {
         let mut ready: Vec<_> = voters
             .filter_map(|record| {
                 let (seen, behind) = (self.presence.seen(record.id)?, lag(&progress, record.id)?);
-                Some((seen.disk_is_slow, behind, seen.since, record.id))
+                Some((seen.disk_is_slow || seen.disk_hangs, behind, seen.since, record.id))
             })
             .collect();
         ready.sort_unstable();

@@ -50,8 +50,9 @@ const MAX_RETAINED_BYTES: u64 = 4 << 30;
 /// Maximum number of frames retained for other members. There is one frame per fdatasync, and each
 /// takes 100 bytes of memory.
 const MAX_RETAINED_FRAMES: usize = 500_000;
-/// Free disk space required to retain log for other members.
-const FREE_BYTES_MIN: u64 = 1 << 30;
+/// Log is retained for other members while twice its size, or this much, can be written before the
+/// disk is low.
+const AMPLE_SPARE_BYTES: u64 = 1 << 30;
 
 /// Log size that triggers a purge when the disk is nearly full.
 const LOW_DISK_LOG_BYTES: u64 = 4 << 20;
@@ -173,7 +174,16 @@ impl LogPurger {
     fn may_keep_log(&self) -> bool {
         self.engine.log_bytes() < MAX_RETAINED_BYTES
             && self.engine.log_frames() < MAX_RETAINED_FRAMES
-            && self.engine.eventual_free_bytes().is_none_or(|free| free > FREE_BYTES_MIN)
+            && self.has_room_for_log()
+    }
+
+    fn has_room_for_log(&self) -> bool {
+        let bytes = self.engine.log_bytes();
+        let Some((space, free)) = self.engine.space().zip(self.engine.eventual_free_bytes()) else {
+            return true;
+        };
+        let spare = free.saturating_sub(self.engine.low_bytes(space));
+        bytes < LOW_DISK_LOG_BYTES || spare > (bytes * 2).min(AMPLE_SPARE_BYTES)
     }
 }
 

@@ -27,7 +27,7 @@
 //! The lease clock uses `leases::Leadership`, for which a member is the leader only once it has
 //! applied the first entry of its term.
 
-mod commit_stall;
+pub mod commit_stall;
 pub mod election;
 pub mod fast_failover;
 pub mod heartbeats;
@@ -73,7 +73,7 @@ pub struct Consensus {
     links: Arc<PeerLinks>,
     learner_status: LearnerStatus,
     data: WatchReceiverOf<TypeConfig, RaftDataMetrics<TypeConfig>>,
-    commit_wait: parking_lot::Mutex<Option<commit_stall::CommitWait>>,
+    stalls: commit_stall::StallState,
     view: watch::Sender<RaftView>,
     leader_cache: LeaderCache,
     leader: watch::Sender<u64>,

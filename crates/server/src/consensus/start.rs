@@ -108,7 +108,7 @@ impl Consensus {
         let turnover = LeaderChange::new(leader.subscribe(), waiters.watch_applied_term());
         let consensus = Arc::new(Self {
             data: raft.data_metrics(),
-            commit_wait: parking_lot::Mutex::default(),
+            stalls: Default::default(),
             raft,
             member_id: identity.member_id,
             waiters,

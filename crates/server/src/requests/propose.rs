@@ -34,7 +34,7 @@ use rusd_storage::Revision;
 use rusd_storage::apply::AuthPrecheck;
 use rusd_storage::command::{
     AlarmType, ApplyResult, DeltaTxn, EncodedProposal, EntryPayloadKind, Proposal, Response, Txn,
-    is_delta_txn, proposal,
+    is_delta_txn, is_intact, proposal,
 };
 use rusd_storage::engine::Engine;
 use rusd_storage::raft::types::{Command, CommittedLeaderId};
@@ -220,7 +220,7 @@ impl Proposer {
         let inner = &*self.0;
         let begin = Instant::now();
         let (mut waiter, proposal, _) = inner.build_proposal(command, &Principal::member())?;
-        let command = EncodedProposal::of(&proposal, EntryPayloadKind::Command)?;
+        let command = inner.encode(&proposal)?;
         let measured = inner.requests.propose(proposal.command.as_ref());
         let proposing = async {
             if !inner.is_leader() {
@@ -268,9 +268,9 @@ impl Proposer {
             leader,
         };
         // A proposal is valid only in the term it names; its proposer's loss detection relies on
-        // that.
+        // that. A damaged one gets the same refusal, after which it is sent again.
         let (batch, other_term): (Vec<_>, Vec<_>) =
-            batch.into_iter().partition(|proposal| proposal.term == term);
+            batch.into_iter().partition(|sent| sent.term == term && is_intact(&sent.proposal));
         let mut refused: Vec<_> = other_term
             .iter()
             .map(|proposal| refuse(proposal.sequence, pb::Refusal::NotLeader))
@@ -410,6 +410,15 @@ impl ProposerInner {
         Ok((waiter, proposal, bytes))
     }
 
+    /// An older release would append a damaged proposal, which its checksum would then keep all
+    /// other members from accepting.
+    fn encode(&self, proposal: &Proposal) -> Result<EncodedProposal, Error> {
+        if self.consensus.links().has_unchecked_peer() {
+            return Ok(EncodedProposal::of(proposal, EntryPayloadKind::Command)?);
+        }
+        Ok(EncodedProposal::with_checksum(proposal)?)
+    }
+
     /// Whether deltas may enter the log in `term`. Until an entry of that term is applied, the
     /// member records may be far out of date. Under the CORRUPT alarm the bases may differ.
     fn allows_deltas(&self, term: u64) -> bool {
@@ -483,7 +492,7 @@ impl ProposerInner {
                 None => {
                     let shrunk = self.with_deltas(proposal);
                     let logged = shrunk.as_ref().unwrap_or(proposal);
-                    encoded.insert(EncodedProposal::of(logged, EntryPayloadKind::Command)?).clone()
+                    encoded.insert(self.encode(logged)?).clone()
                 }
             };
             let settled = tokio::select! {
@@ -515,13 +524,14 @@ impl ProposerInner {
                 Err(ProposalFailure::NotLeader) => {
                     maybe_appended.store(false, Ordering::Relaxed);
                     waiter.rearm();
+                    encoded = encoded.filter(|sent| is_intact(sent.bytes()));
                     self.consensus.leader_change().backoff(leader_view, RETRY_DELAY).await;
                 }
                 Err(ProposalFailure::Unfit)
                     if encoded.as_ref().is_some_and(|sent| is_delta_txn(sent.bytes())) =>
                 {
                     waiter.rearm();
-                    encoded = Some(EncodedProposal::of(proposal, EntryPayloadKind::Command)?);
+                    encoded = Some(self.encode(proposal)?);
                 }
                 Err(failure) => return Err(failed(failure)),
             }

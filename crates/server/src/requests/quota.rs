@@ -1,7 +1,7 @@
 //! Backend quota. Writes that consume space are rejected if the store would exceed
-//! `--quota-backend-bytes`, or if this member's disk is nearly full and the quorum depends on it.
-//! The member that detects this raises the NOSPACE alarm, and all members then reject such writes
-//! until an operator disarms it.
+//! `--quota-backend-bytes`. The member that detects this raises the NOSPACE alarm, and all members
+//! then reject such writes until an operator disarms it. `background/disk_alarm.rs` uses the same
+//! alarm for nearly full disks.
 //!
 //! Garbage does not count, just as etcd reuses its free pages. It is bounded by other means:
 //!
@@ -51,6 +51,10 @@ pub struct Quota {
     quorum_needs_disk: AtomicBool,
     /// Whether the disk was low at its last check, and no garbage was about to be reclaimed.
     is_disk_exhausted: AtomicBool,
+    /// Whether this member's alarm, if it has one, is for its disk.
+    disk_explains_alarm: AtomicBool,
+    /// The same for the alarms of all members.
+    alarm_clears_itself: AtomicBool,
     /// Number of puts applied at the last `is_exceeded` call.
     puts: AtomicU64,
 }
@@ -82,6 +86,23 @@ impl Quota {
     /// Whether the disk is low, and reclaiming will not help.
     pub fn is_disk_exhausted(&self) -> bool {
         self.is_disk_exhausted.load(Relaxed)
+    }
+
+    pub(crate) fn disk_explains_alarm(&self) -> bool {
+        self.disk_explains_alarm.load(Relaxed)
+    }
+
+    pub(crate) fn set_disk_explains_alarm(&self, explains: bool) {
+        self.disk_explains_alarm.store(explains, Relaxed);
+    }
+
+    /// Whether every NOSPACE alarm is for a low disk.
+    pub fn alarm_clears_itself(&self) -> bool {
+        self.alarm_clears_itself.load(Relaxed)
+    }
+
+    pub(crate) fn set_alarm_clears_itself(&self, clears: bool) {
+        self.alarm_clears_itself.store(clears, Relaxed);
     }
 
     /// Whether the store exceeds the quota and has applied puts since the last call. Members with a
@@ -122,9 +143,17 @@ fn held_back_bytes(server: &Server) -> u64 {
     if server.state.store().can_compact() { 0 } else { server.state.held_bytes() }
 }
 
-/// Decides whether a write of this cost fits, once the estimate says that it does not.
+/// Decides whether a write of this cost fits, once the estimate says that it does not. Raises the
+/// alarm if it exceeds the quota.
 async fn has_room(server: &Server, cost: u64) -> Result<bool, Error> {
-    Ok(has_disk_room(server).await? && fits_quota(server, cost).await?)
+    if !has_disk_room(server).await? {
+        return Ok(false);
+    }
+    let fits = fits_quota(server, cost).await?;
+    if !fits {
+        raise(server).await;
+    }
+    Ok(fits)
 }
 
 async fn fits_quota(server: &Server, cost: u64) -> Result<bool, Error> {
@@ -147,16 +176,17 @@ async fn fits_quota(server: &Server, cost: u64) -> Result<bool, Error> {
     Ok(false)
 }
 
-/// Waits while the disk is full of garbage that is being reclaimed. Returns whether it has room.
+/// Waits on a full disk until garbage is reclaimed, or the leader raises the alarm. Returns whether
+/// it has room.
 async fn has_disk_room(server: &Server) -> Result<bool, Error> {
     let quota = &server.quota;
     let began = Instant::now();
     while quota.is_disk_full(server) {
-        if quota.is_disk_exhausted.load(Relaxed) || server.state.has_alarm(AlarmType::Nospace) {
+        if server.state.has_alarm(AlarmType::Nospace) {
             return Ok(false);
         }
         if began.elapsed() > server.config.request_timeout() {
-            return Err(Error::Timeout);
+            return if quota.is_disk_exhausted() { Ok(false) } else { Err(Error::Timeout) };
         }
         tokio::time::sleep(POLL_INTERVAL).await;
     }
@@ -202,7 +232,6 @@ pub async fn admit(server: &Server, cost: u64) -> Result<(), Error> {
     let seems_to_fit = quota.allows(quota_bytes(server), cost) && !quota.is_disk_full(server);
     // Boxed, because it is rare and would enlarge the future of every write.
     if !seems_to_fit && !Box::pin(has_room(server, cost)).await? {
-        raise(server).await;
         return Err(Rejection::NoSpace.into());
     }
     quota.admitted.fetch_add(cost, Relaxed);
@@ -223,36 +252,37 @@ pub async fn admit(server: &Server, cost: u64) -> Result<(), Error> {
     Ok(())
 }
 
-/// Raises the alarm for this member, unless it is already active.
+/// Raises the quota's alarm for this member, unless it is already active.
 pub async fn raise(server: &Server) {
     let member_id = server.identity.member_id;
+    server.quota.set_disk_explains_alarm(false);
     if server.config.canary || server.state.is_alarmed(member_id, AlarmType::Nospace) {
         return;
     }
     let size = server.state.held_bytes();
     let free = server.engine.space().map_or(0, |space| space.free);
-    let alarm =
-        Alarm { action: Action::Activate as i32, member_id, r#type: AlarmType::Nospace as i32 };
-    let why = if server.quota.is_disk_full(server) {
-        disk_full_message(server)
-    } else {
-        quota_exceeded_message(server, size)
-    };
-    match server.propose.submit(Command::Alarm(alarm), &Principal::member()).await {
-        Ok(_) => tracing::warn!(
+    let why = quota_exceeded_message(server, size);
+    if propose_alarm(server, Action::Activate, member_id).await {
+        tracing::warn!(
             alarm = "NOSPACE",
             current_size_bytes = size,
             quota_size_bytes = server.config.quota_bytes,
             disk_free_bytes = free,
             "no space for further writes: {why}, then `etcdctl alarm disarm`"
-        ),
-        Err(error) => tracing::warn!(%error, "failed to raise the NOSPACE alarm"),
+        );
     }
+}
+
+/// Raises or disarms a member's NOSPACE alarm. Returns whether that was applied.
+pub(crate) async fn propose_alarm(server: &Server, action: Action, member_id: u64) -> bool {
+    let alarm = Alarm { action: action as i32, member_id, r#type: AlarmType::Nospace as i32 };
+    let result = server.propose.submit(Command::Alarm(alarm), &Principal::member()).await;
     server.quota.measure(server);
+    result.inspect_err(|error| tracing::warn!(%error, "failed to change the NOSPACE alarm")).is_ok()
 }
 
 /// Describes a full disk and the remedy.
-fn disk_full_message(server: &Server) -> String {
+pub(crate) fn disk_full_message(server: &Server) -> String {
     let Some(space) = server.engine.space() else {
         return "this member's disk is full. Make room on it".into();
     };

@@ -35,6 +35,10 @@ impl System for Linux {
         File::options().write(true).custom_flags(libc::O_DIRECT).open(path)
     }
 
+    fn open_uncached(&self, path: &Path) -> io::Result<File> {
+        File::options().read(true).custom_flags(libc::O_DIRECT).open(path)
+    }
+
     fn create_unnamed(&self, directory: &Path) -> io::Result<File> {
         File::options().write(true).mode(0o600).custom_flags(libc::O_TMPFILE).open(directory)
     }

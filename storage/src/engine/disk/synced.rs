@@ -26,6 +26,8 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 const DATA_SEQUENCE_AT: usize = 0;
+/// A byte between two fields, which is always 0.
+const UNUSED_AT: u64 = 12;
 const JOURNAL_RECORD_AT: usize = 16;
 const SEQUENCE_AT: usize = 48;
 const COMMITTED_AT: usize = 64;
@@ -43,7 +45,7 @@ pub struct Synced {
 }
 
 impl Synced {
-    pub(super) fn read(directory: &Path) -> Result<Self, StorageError> {
+    pub fn read(directory: &Path) -> Result<Self, StorageError> {
         let (path, mut bytes) = (directory.join("SYNCED"), Vec::new());
         match File::open(&path).and_then(|file| file.take(FILE_BYTES_MAX).read_to_end(&mut bytes)) {
             Err(error) if error.kind() != ErrorKind::NotFound => {
@@ -87,6 +89,13 @@ impl SyncedFile {
     /// Records a committed position.
     pub fn note_committed(&self, committed: LogPosition) {
         self.write(COMMITTED_AT, &[committed.term, committed.index]);
+    }
+
+    /// Makes the device write the file, without changing a field.
+    pub fn probe(&self) {
+        if self.0.write_all_at(&[0], UNUSED_AT).is_ok() {
+            self.sync();
+        }
     }
 
     /// Makes the fields durable.

@@ -15,6 +15,7 @@
 mod manifest;
 mod record;
 mod recover;
+mod scrub;
 
 pub use record::Record;
 
@@ -146,6 +147,8 @@ impl Segments {
         match self.add_segment(last.number + 1, self.options.segment_bytes / 2) {
             // This frees the preallocated blocks.
             Ok(()) => last.file.set_len(end).or_else(ignore_shortage),
+            // The scrub restores a deleted directory. An exit would free the only copy.
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
             Err(error) => ignore_shortage(error),
         }
         .map_err(failed("create a segment in", &self.path))
@@ -320,15 +323,18 @@ impl DeadSegments {
     pub fn remove(self) {
         for file in self.0 {
             let path = file.path();
-            // It must stay intact while it has readers.
-            Arc::into_inner(file).into_iter().for_each(|file| truncate_gradually(&file.file));
+            // It must stay intact while it has readers, or if someone has moved it away.
+            let unused = Arc::into_inner(file).filter(|_| path.exists());
+            unused.into_iter().for_each(|file| truncate_gradually(&file.file));
             remove_file(&path);
         }
     }
 }
 
 fn remove_file(path: &Path) {
-    if let Err(error) = fs::remove_file(path) {
+    if let Err(error) = fs::remove_file(path)
+        && error.kind() != io::ErrorKind::NotFound
+    {
         tracing::warn!(path = %path.display(), %error, "cannot remove an unused segment; the next start retries");
     }
 }

@@ -11,7 +11,7 @@ use crate::error::StorageError;
 use bytes::{Buf, BufMut, Bytes};
 use std::fs::File;
 use std::io;
-use std::os::unix::fs::{FileExt, MetadataExt};
+use std::os::unix::fs::FileExt;
 use std::path::PathBuf;
 use std::sync::Arc;
 
@@ -62,7 +62,7 @@ pub fn encode(mut header: Header, segment: u64, parts: &[StoredPart]) -> Vec<u8>
     out
 }
 
-fn decode(mut rest: Bytes, segment: u64) -> Result<(Header, Vec<StoredPart>), BadFrame> {
+pub fn decode(mut rest: Bytes, segment: u64) -> Result<(Header, Vec<StoredPart>), BadFrame> {
     let length = rest.len() as u64;
     if rest.try_get_u64_le().ok() != Some(length) {
         return Err(BadFrame::Header);
@@ -97,14 +97,6 @@ impl Record {
             return Err(self.damaged(BadFrame::Checksum));
         }
         decode(bytes.into(), self.file.number).map_err(|bad| self.damaged(bad))
-    }
-
-    /// Whether its file has lost its name, so that a restart would not find it.
-    pub fn is_misplaced(&self) -> bool {
-        match std::fs::metadata(self.file.path()) {
-            Ok(named) => self.file.file.metadata().is_ok_and(|open| open.ino() != named.ino()),
-            Err(error) => error.kind() == io::ErrorKind::NotFound,
-        }
     }
 
     /// An error that names the file and the record.

@@ -144,6 +144,11 @@ pub(super) fn message(bytes: &[u8], segments: Range<u64>) -> Option<Message> {
     })
 }
 
+/// A bound on the size of the message that begins with `head`, which is not verified.
+pub(super) fn message_bytes_max(head: &[u8]) -> Option<usize> {
+    usize::try_from(Cursor::new(head.get(5..)?).number()?).ok()?.checked_add(MESSAGE_HEADER_MAX)
+}
+
 /// The number of the segment that holds an LSN, as [`message`] takes it.
 pub(super) fn segment_of(lsn: u64) -> Range<u64> {
     lsn / SEGMENT..lsn / SEGMENT + 1

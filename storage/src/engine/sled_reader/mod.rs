@@ -11,9 +11,11 @@
 //! |---|---|
 //! | `format` | the byte layout |
 //! | `table` | the page table: which messages make up each page |
+//! | `scrub` | verification while sled has the files open |
 //! | `tree` | keys and values |
 
 mod format;
+pub mod scrub;
 mod table;
 #[cfg(test)]
 mod tests;
@@ -183,10 +185,8 @@ impl DataFile {
 /// Refuses settings with which sled wouldn't open the database. sled rewrites a file that is
 /// missing or nearly empty, and ignores the checksum in its last four bytes.
 fn check_settings(path: &Path) -> Result<(), StorageError> {
-    let expected =
-        format!("segment_size: {SEGMENT_BYTES}\nuse_compression: false\nversion: 0.34\n");
     match fs::read(path) {
-        Ok(found) if found.len() <= 8 || found[..found.len() - 4] == *expected.as_bytes() => Ok(()),
+        Ok(found) if are_settings_valid(&found) => Ok(()),
         Ok(_) => Err(StorageError::Damaged {
             path: path.into(),
             what: "settings".into(),
@@ -195,6 +195,12 @@ fn check_settings(path: &Path) -> Result<(), StorageError> {
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
         Err(error) => Err(failed("read", path)(error)),
     }
+}
+
+fn are_settings_valid(found: &[u8]) -> bool {
+    let expected =
+        format!("segment_size: {SEGMENT_BYTES}\nuse_compression: false\nversion: 0.34\n");
+    found.len() <= 8 || found[..found.len() - 4] == *expected.as_bytes()
 }
 
 /// The finished snapshot files, the newest last.
