@@ -8,6 +8,7 @@ use crate::common_log::CommonLog;
 use crate::membership::Acknowledged;
 use crate::voting::{self, Round};
 use crate::{PeerMetrics, codec, pb, transfer};
+use anyerror::AnyError;
 use futures::{Stream, StreamExt, future, stream};
 use openraft::alias::SnapshotOf;
 use openraft::base::{BoxFuture, BoxStream};
@@ -46,7 +47,7 @@ struct Sent {
 }
 
 fn unreachable(reason: impl ToString) -> RPCError<TypeConfig> {
-    RPCError::Unreachable(Unreachable::from_string(reason))
+    RPCError::Unreachable(Unreachable::new(&AnyError::error(reason)))
 }
 
 impl Connection {
@@ -308,8 +309,9 @@ impl RaftNetworkV2<TypeConfig> for Connection {
         cancel: impl Future<Output = ReplicationClosed> + OptionalSend + 'static,
         _option: RPCOption,
     ) -> Result<SnapshotResponse<TypeConfig>, StreamingError<TypeConfig>> {
-        let unreachable =
-            |reason: String| StreamingError::Unreachable(Unreachable::from_string(reason));
+        let unreachable = |reason: String| {
+            StreamingError::Unreachable(Unreachable::new(&AnyError::error(reason)))
+        };
         let client = self
             .links
             .client(self.target, self.purpose)
