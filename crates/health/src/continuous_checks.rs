@@ -16,8 +16,8 @@ pub fn of_cluster<'a>(
 }
 
 /// Reports a backup that fails, and members that would not continue it as the leader.
-pub fn findings(scene: &CheckContext<'_>) -> Vec<Finding> {
-    let Some((member, backup)) = of_cluster(scene.reachable()) else { return Vec::new() };
+pub fn findings(context: &CheckContext<'_>) -> Vec<Finding> {
+    let Some((member, backup)) = of_cluster(context.reachable()) else { return Vec::new() };
     let is_stale = backup.upload_age_secs > Some(UPLOAD_AGE_SECS_MAX);
     let faults = [
         (
@@ -35,7 +35,7 @@ pub fn findings(scene: &CheckContext<'_>) -> Vec<Finding> {
         name: "continuous_backup",
         members: vec![member.name.clone()],
         text: format!("The continuous backup {fault}."),
-        next: vec![scene.log_of(member)],
+        next: vec![context.log_of(member)],
     };
     let mut found: Vec<Finding> =
         faults.into_iter().filter(|(is_on, _)| *is_on).map(finding).collect();
@@ -57,7 +57,7 @@ pub fn findings(scene: &CheckContext<'_>) -> Vec<Finding> {
     found.extend(raised.map(|(name, is_on, fault)| Finding { name, ..finding((is_on, fault)) }));
     let lacks_flag =
         |member: &&Member| member.revision.is_some() && member.continuous_backup.is_none();
-    let without: Vec<&Member> = scene.reachable().filter(lacks_flag).collect();
+    let without: Vec<&Member> = context.reachable().filter(lacks_flag).collect();
     if !without.is_empty() {
         found.push(Finding {
             name: "continuous_backup_unset",

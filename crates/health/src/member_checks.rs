@@ -15,11 +15,11 @@ fn finding(name: &'static str, member: &Member, text: String, next: Vec<Step>) -
 }
 
 /// Reports the members that are in contact with another history of the cluster.
-pub fn history_conflict(scene: &CheckContext<'_>) -> Vec<Finding> {
+pub fn history_conflict(context: &CheckContext<'_>) -> Vec<Finding> {
     let members: Vec<&Member> =
-        scene.reachable().filter(|member| member.history_conflicts > Some(0)).collect();
+        context.reachable().filter(|member| member.history_conflicts > Some(0)).collect();
     let Some(first) = members.first() else { return Vec::new() };
-    let next = vec![scene.log_of(first)];
+    let next = vec![context.log_of(first)];
     let members = names(&members);
     let text = format!(
         "History conflict: peers of {} hold another history of this cluster, so clients may see \
@@ -60,15 +60,15 @@ pub fn scrubs(context: &CheckContext<'_>) -> Vec<Finding> {
 }
 
 /// Reports active alarms, deduplicated: every member lists all of them.
-pub fn alarms(scene: &CheckContext<'_>) -> Vec<Finding> {
+pub fn alarms(context: &CheckContext<'_>) -> Vec<Finding> {
     let mut alarms = Vec::new();
-    for alarm in scene.reachable().flat_map(|member| &member.alarms) {
+    for alarm in context.reachable().flat_map(|member| &member.alarms) {
         if !alarms.contains(&alarm) {
             alarms.push(alarm);
         }
     }
     let of = |alarm: &super::member::Alarm| {
-        scene.cluster.members.iter().find(|member| member.id == alarm.member_id)
+        context.cluster.members.iter().find(|member| member.id == alarm.member_id)
     };
     let mut found: Vec<Finding> = Vec::new();
     for alarm in alarms {
@@ -82,7 +82,7 @@ pub fn alarms(scene: &CheckContext<'_>) -> Vec<Finding> {
                     "NOSPACE alarm on {name}: the cluster rejects writes. {}",
                     nospace_remedy(member)
                 ),
-                free_space(scene, true),
+                free_space(context, true),
             ),
             "CORRUPT" => (
                 "alarm_corrupt",
@@ -92,9 +92,11 @@ pub fn alarms(scene: &CheckContext<'_>) -> Vec<Finding> {
                      it, and disarm the alarm.",
                     member.map_or("some member", |member| &member.name)
                 ),
-                vec![scene.ctl("endpoint hashkv --cluster"), scene.ctl("alarm disarm")],
+                vec![context.ctl("endpoint hashkv --cluster"), context.ctl("alarm disarm")],
             ),
-            other => ("alarm", format!("{other} alarm on {name}."), vec![scene.ctl("alarm list")]),
+            other => {
+                ("alarm", format!("{other} alarm on {name}."), vec![context.ctl("alarm list")])
+            }
         };
         found.push(Finding { name: kind, members: names(&members), text, next });
     }
@@ -125,22 +127,25 @@ fn nospace_remedy(member: Option<&Member>) -> String {
 }
 
 /// The commands that reclaim database space.
-fn free_space(scene: &CheckContext<'_>, is_alarmed: bool) -> Vec<Step> {
-    let revision = scene.reachable().filter_map(|member| member.revision).max().unwrap_or_default();
-    let all: Vec<&Member> = scene.regular().collect();
-    let mut steps =
-        vec![scene.ctl(&format!("compaction {revision}")), scene.connection.ctl_at(&all, "defrag")];
-    steps.extend(is_alarmed.then(|| scene.ctl("alarm disarm")));
+fn free_space(context: &CheckContext<'_>, is_alarmed: bool) -> Vec<Step> {
+    let revision =
+        context.reachable().filter_map(|member| member.revision).max().unwrap_or_default();
+    let all: Vec<&Member> = context.regular().collect();
+    let mut steps = vec![
+        context.ctl(&format!("compaction {revision}")),
+        context.connection.ctl_at(&all, "defrag"),
+    ];
+    steps.extend(is_alarmed.then(|| context.ctl("alarm disarm")));
     steps
 }
 
 /// Warns about quota and disk usage before an alarm is raised.
-pub fn space(scene: &CheckContext<'_>) -> Vec<Finding> {
+pub fn space(context: &CheckContext<'_>) -> Vec<Finding> {
     let mut found = Vec::new();
     let alarmed = |member: &Member| {
         member.alarms.iter().any(|alarm| alarm.name == "NOSPACE" && alarm.member_id == member.id)
     };
-    for member in scene.reachable().filter(|member| !alarmed(member)) {
+    for member in context.reachable().filter(|member| !alarmed(member)) {
         if let (Some(size), Some(quota)) = (member.db_size_bytes, member.quota_bytes)
             && let Some(percent) = (u128::from(size) * 100).checked_div(u128::from(quota))
             && !member.is_canary
@@ -152,7 +157,7 @@ pub fn space(scene: &CheckContext<'_>) -> Vec<Finding> {
                 member.name,
                 iec_bytes(quota)
             );
-            found.push(finding("quota", member, text, free_space(scene, false)));
+            found.push(finding("quota", member, text, free_space(context, false)));
         }
         if let (Some(free), Some(low)) = (member.disk_free_bytes, member.disk_low_bytes)
             && free < low.saturating_mul(2)
@@ -183,34 +188,34 @@ pub fn days(secs: i64) -> String {
     }
 }
 
-pub fn backups(scene: &CheckContext<'_>) -> Vec<Finding> {
+pub fn backups(context: &CheckContext<'_>) -> Vec<Finding> {
     let of = |member: &Member| {
         let text = format!(
             "Scheduled backups fail on {}. Its log has the cause; check that --rusd-backup-dir is \
              writable and has space.",
             member.name
         );
-        finding("backup", member, text, vec![scene.log_of(member)])
+        finding("backup", member, text, vec![context.log_of(member)])
     };
-    scene.reachable().filter(|member| member.is_backup_failing == Some(true)).map(of).collect()
+    context.reachable().filter(|member| member.is_backup_failing == Some(true)).map(of).collect()
 }
 
 /// Reports errors from members that no other check covers.
-pub fn complaints(scene: &CheckContext<'_>) -> Vec<Finding> {
+pub fn complaints(context: &CheckContext<'_>) -> Vec<Finding> {
     let of = |member: &Member| {
         let each = member
             .complaints
             .iter()
             .map(|complaint| format!("Error on {}: {complaint}.", member.name));
-        each.map(|text| finding("complaint", member, text, vec![scene.log_of(member)]))
+        each.map(|text| finding("complaint", member, text, vec![context.log_of(member)]))
             .collect::<Vec<_>>()
     };
-    scene.reachable().flat_map(of).collect()
+    context.reachable().flat_map(of).collect()
 }
 
 /// Reports databases that are mostly free space.
-pub fn fragmented(scene: &CheckContext<'_>) -> Vec<Finding> {
-    let sizes = scene
+pub fn fragmented(context: &CheckContext<'_>) -> Vec<Finding> {
+    let sizes = context
         .regular()
         .filter_map(|member| Some((member, member.db_size_bytes?, member.db_size_in_use_bytes?)));
     let fragmented = sizes.filter(|(_, size, used)| *size > MIN_DEFRAG_BYTES && size / 2 > *used);
@@ -224,7 +229,7 @@ pub fn fragmented(scene: &CheckContext<'_>) -> Vec<Finding> {
     };
     fragmented
         .map(|(member, size, used)| {
-            let next = vec![scene.connection.ctl_at(&[member], "defrag")];
+            let next = vec![context.connection.ctl_at(&[member], "defrag")];
             finding("store_loose", member, text(&member.name, size, used), next)
         })
         .collect()
