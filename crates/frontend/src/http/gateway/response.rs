@@ -1,4 +1,5 @@
 //! Transcodes gRPC response bodies to JSON, chunk by chunk, with backpressure from the client.
+//! In a stream each chunk is one message, because some clients parse it as one.
 
 use super::json::JsonWriter;
 use super::schema::Method;
@@ -31,6 +32,10 @@ pub struct JsonResponse {
     is_stream: bool,
     /// Buffered output, which is sent first.
     first: Bytes,
+    /// Complete lines of a stream that are not sent yet.
+    lines: Bytes,
+    /// The start of the line after them.
+    partial_line: Vec<u8>,
     ended: bool,
     _permit: OwnedSemaphorePermit,
 }
@@ -55,6 +60,8 @@ impl JsonResponse {
             disconnected: Box::pin(disconnected.cancelled_owned()),
             is_stream: method.is_server_streaming,
             first: Bytes::new(),
+            lines: Bytes::new(),
+            partial_line: Vec::new(),
             ended: false,
             _permit: permit,
         }
@@ -68,7 +75,7 @@ impl JsonResponse {
                 && (first.len() <= BUFFERED_BYTES_MAX || !self.writer.is_mid_message()))
         {
             match poll_fn(|cx| self.poll_chunk(cx)).await {
-                Some(Ok(chunk)) if first.is_empty() => first = chunk,
+                Some(Ok(chunk)) if first.is_empty() => first = chunk.into(),
                 Some(Ok(chunk)) => first.extend_from_slice(&chunk),
                 Some(Err(status)) if self.is_stream => return error::stream_error(&status),
                 Some(Err(status)) => return error::unary_error(&status),
@@ -81,7 +88,31 @@ impl JsonResponse {
         ok_response(Body::new(self))
     }
 
-    fn poll_chunk(&mut self, cx: &mut Context<'_>) -> Poll<Option<Result<Vec<u8>, Status>>> {
+    fn poll_chunk(&mut self, cx: &mut Context<'_>) -> Poll<Option<Result<Bytes, Status>>> {
+        loop {
+            if let Some(end) = memchr::memchr(b'\n', &self.lines) {
+                let line = self.lines.split_to(end + 1);
+                if self.lines.is_empty() {
+                    // An idle stream must not retain its last buffer.
+                    self.lines = Bytes::new();
+                }
+                return Poll::Ready(Some(Ok(line)));
+            }
+            let mut text = match ready!(self.poll_text(cx)) {
+                Some(Ok(text)) if self.is_stream => text,
+                other => return Poll::Ready(other.map(|text| text.map(Bytes::from))),
+            };
+            let Some(end) = memchr::memrchr(b'\n', &text) else {
+                self.partial_line.append(&mut text);
+                continue;
+            };
+            let start = std::mem::replace(&mut self.partial_line, text.split_off(end + 1));
+            self.lines = if start.is_empty() { text } else { [start, text].concat() }.into();
+        }
+    }
+
+    /// Transcodes the next frame, which may hold several messages or a part of one.
+    fn poll_text(&mut self, cx: &mut Context<'_>) -> Poll<Option<Result<Vec<u8>, Status>>> {
         if let Some(end) = self.end.take() {
             return Poll::Ready(Some(Err(end)));
         }
@@ -143,11 +174,10 @@ impl http_body::Body for JsonResponse {
             return Poll::Ready(None);
         }
         Poll::Ready(match ready!(self.poll_chunk(cx)) {
-            Some(Ok(chunk)) => Some(Ok(Frame::data(chunk.into()))),
+            Some(Ok(chunk)) => Some(Ok(Frame::data(chunk))),
             Some(Err(status)) => {
                 self.ended = true;
-                let is_line = self.is_stream && !self.writer.is_mid_message();
-                Some(if is_line {
+                Some(if self.is_stream {
                     Ok(Frame::data(error::last_line(&status).into()))
                 } else {
                     Err(status)
