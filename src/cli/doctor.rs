@@ -7,7 +7,6 @@ use clap::{Arg, ArgMatches, Command};
 use rusd_config::{Config, ConfigError, Flags, ParseError, flags};
 use rusd_doctor::{self as doctor, Check, Finding, Level, RunningMember, Scope};
 use rusd_gocompat::escape_unprintable;
-use rusd_network::MAX_REQUEST_BYTES;
 use serde_json::json;
 use std::fmt::Write;
 use std::io::{self, IsTerminal};
@@ -149,7 +148,6 @@ fn remedy_for(error: &ConfigError, flags: &Flags) -> String {
             "use an IP address of this host instead of its name, or 0.0.0.0 for all interfaces"
                 .into()
         }
-        ConfigError::RequestTooLarge(_) => format!("--max-request-bytes={MAX_REQUEST_BYTES}"),
         ConfigError::NoPairForClients(_) | ConfigError::NoPairForMetrics => {
             "--cert-file=FILE --key-file=FILE, or http instead of https".into()
         }

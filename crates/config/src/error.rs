@@ -116,6 +116,7 @@ pub enum ConfigError {
     ElectionTooShort(u64, u64),
     #[error("--election-timeout[{0}ms] is too long, and should be set less than 50000ms")]
     ElectionTooLong(u64),
+    /// Not returned any more: a larger limit is capped.
     #[error("--max-request-bytes[{0}] is too large, and should be {max} at most: larger requests \
          can't be replicated", max = MAX_REQUEST_BYTES)]
     RequestTooLarge(u64),

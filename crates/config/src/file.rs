@@ -126,7 +126,12 @@ pub(super) fn read(path: &Path) -> Result<Flags, FileError> {
 }
 
 fn parse(bytes: &[u8]) -> Result<Flags, FileError> {
-    let document = match yaml::read(bytes).map_err(FileError::Yaml)? {
+    // JSON escapes some characters as surrogate pairs, which YAML forbids.
+    let document = yaml::read(bytes).or_else(|error| {
+        let has_pair = bytes.windows(3).any(|escape| escape.eq_ignore_ascii_case(br"\ud"));
+        serde_json::from_slice(bytes).ok().filter(|_| has_pair).ok_or(FileError::Yaml(error))
+    });
+    let document = match document? {
         Value::Null => Map::new(),
         Value::Object(map) => map,
         other => return Err(FileError::NoMap { found: found(&other) }),

@@ -161,7 +161,7 @@ pub struct Config {
     pub snapshot_count: u64,
     /// Effective `--snapshot-catchup-entries`; a flag of 0 gives 5,000.
     pub snapshot_catchup_entries: u64,
-    /// `--max-request-bytes`.
+    /// `--max-request-bytes`, capped at what members can replicate.
     pub max_request_bytes: usize,
     /// `--max-txn-ops`.
     pub max_txn_ops: usize,
@@ -293,7 +293,10 @@ impl Config {
             initial_cluster_error: initial_members
                 .as_ref()
                 .err()
-                .map(|error| Diagnostic::with(error, error.advice())),
+                .map(|error| {
+                    let comma = name.contains(',').then(|| "remove the comma from --name".into());
+                    Diagnostic::with(error, comma.or_else(|| error.advice()))
+                }),
             initial_cluster: initial_members.unwrap_or_default(),
             initial_cluster_token: match &discovery {
                 Discovery::Registry(registry) => registry.token.clone(),
@@ -323,7 +326,7 @@ impl Config {
                 flags.uint("snapshot-catchup-entries"),
                 DEFAULT_CATCHUP_ENTRIES,
             ),
-            max_request_bytes: size("max-request-bytes"),
+            max_request_bytes: size("max-request-bytes").min(MAX_REQUEST_BYTES),
             max_txn_ops: size("max-txn-ops"),
             max_concurrent_streams: or_default(
                 u32::try_from(flags.uint("max-concurrent-streams")).unwrap_or(u32::MAX),
@@ -433,10 +436,6 @@ fn check_raft_timing(flags: &Flags) -> Result<(), ConfigError> {
 }
 
 fn check_rest(flags: &Flags) -> Result<(), ConfigError> {
-    let request_bytes = flags.uint("max-request-bytes");
-    if request_bytes > MAX_REQUEST_BYTES as u64 {
-        return Err(ConfigError::RequestTooLarge(request_bytes));
-    }
     let mode = flags.text("auto-compaction-mode");
     match mode {
         "periodic" | "revision" => {}
@@ -560,12 +559,6 @@ mod tests {
         assert_eq!(
             error_message(&["--election-timeout=50001"]),
             "--election-timeout[50001ms] is too long, and should be set less than 50000ms"
-        );
-        assert!(config(&["--max-request-bytes=33554432"]).is_ok());
-        assert_eq!(
-            error_message(&["--max-request-bytes=33554433"]),
-            "--max-request-bytes[33554433] is too large, and should be 33554432 at most: larger \
-             requests can't be replicated"
         );
         let initial_members = |argument| {
             config(&[argument])

@@ -153,7 +153,7 @@ pub const MEMBER: &[Flag] = &[
         Uint,
         "1572864",
         Implemented,
-        "Maximum size of a request in bytes, up to 33554432 (32 MiB). Raise it if clients get \
+        "Maximum size of a request in bytes; more than 32 MiB counts as 32 MiB. Raise it if clients get \
          `request is too large`.",
     ),
     flag(
