@@ -317,15 +317,11 @@ fn sort<T>(range: &Range, found: &mut [T], kv: impl Fn(&T) -> &KeyValue) {
     });
 }
 
-/// Removes what a keys-only response omits: the values, and the leases unless the keys are sorted
-/// by value.
+/// Removes the values from a keys-only response. The leases stay, as up to etcd 3.6.
 fn strip(range: &Range, kvs: &mut [KeyValue]) {
     if range.keys_only {
         for kv in kvs {
             kv.value = Bytes::new();
-            if range.sort_target() != SortTarget::Value {
-                kv.lease = 0;
-            }
         }
     }
 }

@@ -89,10 +89,8 @@ macro_rules! normal {
     )* };
 }
 normal!(
-    RangeResponse,
     PutResponse,
     DeleteRangeResponse,
-    TxnResponse,
     CompactionResponse,
     LeaseGrantResponse,
     LeaseRevokeResponse,
@@ -106,6 +104,38 @@ normal!(
     AuthStatusResponse,
     AuthenticateResponse,
 );
+
+impl Normalize for RangeResponse {
+    fn normal(&mut self) {
+        normalize_header(&mut self.header);
+        drop_keys_only_leases(self);
+    }
+}
+
+impl Normalize for TxnResponse {
+    fn normal(&mut self) {
+        normalize_header(&mut self.header);
+        let mut open = vec![self];
+        while let Some(txn) = open.pop() {
+            for response in txn.responses.iter_mut().filter_map(|op| op.response.as_mut()) {
+                match response {
+                    response_op::Response::ResponseRange(range) => drop_keys_only_leases(range),
+                    response_op::Response::ResponseTxn(nested) => open.push(nested),
+                    _ => {}
+                }
+            }
+        }
+    }
+}
+
+/// etcd 3.7 omits the leases from a keys-only response, and rusd does not.
+fn drop_keys_only_leases(response: &mut RangeResponse) {
+    if response.kvs.iter().all(|kv| kv.value.is_empty()) {
+        for kv in &mut response.kvs {
+            kv.lease = 0;
+        }
+    }
+}
 
 impl Normalize for LeaseTimeToLiveResponse {
     /// The order of the keys isn't specified.

@@ -179,7 +179,6 @@ impl Model {
         if request.keys_only {
             for kv in &mut kvs {
                 kv.value = Bytes::new();
-                kv.lease = if request.sort_target == 4 { kv.lease } else { 0 };
             }
         }
         Ok(pb::RangeResponse { header: header(current), kvs, more, count })
