@@ -7,12 +7,14 @@
 //! | `member_names.rs` | annotates member ids with names |
 //! | `quiet_start.rs` | holds back the info lines of startup on a terminal |
 //! | `rate_limit.rs` | suppresses and counts repeated lines |
+//! | `queue.rs` | decouples callers from an output that hangs |
 //! | `sinks.rs`, `log_file.rs`, `journal.rs` | log outputs |
 
 mod journal;
 mod line;
 mod log_file;
 mod member_names;
+mod queue;
 mod quiet_start;
 mod rate_limit;
 mod sinks;
@@ -22,6 +24,7 @@ use journal::NoJournal;
 use line::Line;
 pub use member_names::register_members;
 use parking_lot::Mutex;
+use queue::{FLUSH_TIMEOUT, Item, LineQueue};
 use quiet_start::QuietStart;
 use rate_limit::LogRateLimiter;
 use rusd_config::names::{HUMAN_LOG_TARGET, STRUCTURED_LOG_TARGET};
@@ -31,6 +34,7 @@ use rusd_gocompat::quote;
 use rusd_network::log_targets::{NOISY_AT_SHUTDOWN, REPETITIVE};
 use sinks::{JOURNAL, Sink};
 use std::io;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 use terminal_size::terminal_size_of;
@@ -45,6 +49,12 @@ const NOISY: &[&str] =
 
 /// A startup that takes longer shows its log. This leaves time for one election.
 const QUIET_START_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// What may wait for each output: some thousand lines.
+const MAX_QUEUE_BYTES: usize = 1 << 20;
+/// How long a caller waits for its line to be written, so that a crash loses none. After one
+/// timeout nobody waits until the output has caught up. It is half a heartbeat interval.
+const WRITE_TIMEOUT: Duration = Duration::from_millis(50);
 
 /// Why the logging flags are invalid. The messages are etcd's.
 #[derive(Debug, thiserror::Error)]
@@ -169,7 +179,10 @@ impl Logging {
         let Self { level, only_fatal, json, member_name, sinks } = self;
         // No rate limiting at debug level.
         let repeats = (level < LevelFilter::DEBUG).then(Mutex::default);
-        Arc::new(Output { json, only_fatal, member_name, sinks, repeats, quiet: Mutex::default() })
+        let format = Format { json, member_name };
+        let queues = sinks.into_iter().map(|sink| start_writer(sink, format.clone())).collect();
+        let dropped = AtomicU64::new(0);
+        Arc::new(Output { format, only_fatal, queues, dropped, repeats, quiet: Mutex::default() })
     }
 }
 
@@ -219,13 +232,44 @@ fn rotation(outputs: &[&str], flags: &Flags) -> Result<Rotation, LoggingError> {
     Ok(Rotation::read(flags.text("log-rotation-config-json"))?)
 }
 
-/// Writes this process's events to the sinks.
-struct Output {
+#[derive(Clone)]
+struct Format {
     json: bool,
-    only_fatal: bool,
     /// The member's name, unless it is the default.
     member_name: Option<String>,
-    sinks: Vec<Sink>,
+}
+
+impl Format {
+    fn encode(&self, line: &Line) -> Vec<u8> {
+        let text =
+            if self.json { line.to_json() } else { line.to_console(self.member_name.as_deref()) };
+        (text + "\n").into()
+    }
+}
+
+fn start_writer(sink: Sink, format: Format) -> LineQueue {
+    LineQueue::start("log", Duration::ZERO, move |batch| {
+        for item in batch {
+            sink.write(&match item {
+                Item::Line(text) => text,
+                Item::Gap(count) => {
+                    let message = "dropped log lines, because the output was too slow";
+                    let mut line = Line::new("warn", "src/logging.rs", message);
+                    line.fields.insert("dropped".into(), count.into());
+                    format.encode(&line)
+                }
+            });
+        }
+    })
+}
+
+/// Writes this process's events to the sinks.
+struct Output {
+    format: Format,
+    only_fatal: bool,
+    /// One for each sink.
+    queues: Vec<LineQueue>,
+    dropped: AtomicU64,
     /// The rate limiter; `None` if every line is written.
     repeats: Option<Mutex<LogRateLimiter>>,
     quiet: Mutex<QuietStart>,
@@ -234,11 +278,19 @@ struct Output {
 /// The process-wide output, once installed.
 static OUTPUT: OnceLock<Arc<Output>> = OnceLock::new();
 
-/// Writes the summaries of suppressed lines. Call before exit; a fatal line does it automatically.
+/// Writes what is suppressed or queued. Call before exit; a fatal line does it automatically.
 pub fn flush() {
     if let Some(output) = OUTPUT.get() {
         output.flush_suppressed();
+        for queue in &output.queues {
+            queue.flush(FLUSH_TIMEOUT);
+        }
     }
+}
+
+/// Counts the lines that were dropped because an output was too slow.
+pub fn dropped_lines() -> u64 {
+    OUTPUT.get().map_or(0, |output| output.dropped.load(Ordering::Relaxed))
 }
 
 /// Holds back info lines until [`end_quiet_start`], if the log goes to a terminal and no flag
@@ -246,7 +298,7 @@ pub fn flush() {
 pub fn begin_quiet_start(flags: &Flags) -> bool {
     let is_configured =
         ["log-format", "log-level", "log-outputs"].iter().any(|flag| flags.is_set(flag));
-    let Some(output) = OUTPUT.get().filter(|output| !output.json && !is_configured) else {
+    let Some(output) = OUTPUT.get().filter(|output| !output.format.json && !is_configured) else {
         return false;
     };
     let mut quiet = output.quiet.lock();
@@ -272,10 +324,20 @@ pub fn end_quiet_start() {
 
 impl Output {
     fn write(&self, line: &Line) {
-        let mut text =
-            if self.json { line.to_json() } else { line.to_console(self.member_name.as_deref()) };
-        text.push('\n');
-        self.sinks.iter().for_each(|sink| sink.write(text.as_bytes()));
+        let text = self.format.encode(line);
+        let max_bytes = if line.is_fatal() { usize::MAX } else { MAX_QUEUE_BYTES };
+        for queue in &self.queues {
+            if !queue.push(text.clone(), max_bytes) {
+                self.dropped.fetch_add(1, Ordering::Relaxed);
+            }
+        }
+        for queue in &self.queues {
+            if line.is_fatal() {
+                queue.flush(FLUSH_TIMEOUT);
+            } else if !queue.is_stalled() {
+                queue.flush(WRITE_TIMEOUT);
+            }
+        }
     }
 
     /// Writes a line, or suppresses it.

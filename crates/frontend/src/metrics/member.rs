@@ -29,6 +29,8 @@ pub(super) fn read(page: &mut Page, server: &Server) {
         "Whether or not this member is a learner. 1 if is, 0 otherwise.",
         status.is_learner,
     );
+    let help = "Log lines that were dropped because an output was too slow.";
+    page.count("rusd_log_dropped_lines_total", help, rusd_logging::dropped_lines());
     let changes = server.consensus.leader_changes();
     page.count(
         "etcd_server_leader_changes_seen_total",
