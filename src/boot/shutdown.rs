@@ -30,6 +30,8 @@ const LEADER_TRANSFER_TIMEOUT: Duration = Duration::from_secs(2);
 const LOG_AFTER_SECS: u64 = 1;
 /// Interval between checks whether a log line is due.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// How often watchers learn the revision while requests drain.
+const PROGRESS_INTERVAL: Duration = Duration::from_millis(400);
 /// How long the store may take to close after a second signal.
 pub const FORCED_CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -102,10 +104,17 @@ async fn steps(
         request.force.run_until_cancelled(transfer_leadership(server)).await;
     }
     step.set(CLIENTS);
-    let _ = request
-        .force
-        .run_until_cancelled(tokio::time::timeout(drain_timeout, listeners.tasks.wait()))
-        .await;
+    let drained = async {
+        loop {
+            if healthy {
+                listeners.api.hub.announce_progress();
+            }
+            if tokio::time::timeout(PROGRESS_INTERVAL, listeners.tasks.wait()).await.is_ok() {
+                return;
+            }
+        }
+    };
+    let _ = request.force.run_until_cancelled(tokio::time::timeout(drain_timeout, drained)).await;
     step.set("the disk");
     if healthy {
         // A single member is still the leader here, and no client can renew a lease any more.

@@ -69,6 +69,8 @@ struct WatchEntry {
     /// Whether there were no events since the last tick, so that the next tick sends a progress
     /// notification.
     idle: bool,
+    /// The revision after which its client would resume.
+    seen: i64,
 }
 
 /// A client's stream. Dropping it cancels all its watches.
@@ -170,7 +172,8 @@ impl WatchStream {
         });
         let (watcher, revision) =
             self.hub.add(NewWatcher { may_lag, build, start_revision: requested_start });
-        self.watches.insert(id, WatchEntry { watcher, idle: true });
+        let seen = watcher.start - 1;
+        self.watches.insert(id, WatchEntry { watcher, idle: true, seen });
         if progress_notify {
             self.notified += 1;
             let now = Instant::now();
@@ -344,6 +347,10 @@ impl WatchStream {
     }
 
     fn unpack_progress(&mut self, watch_ids: &[i64], revision: i64, newest: u64) {
+        if watch_ids.is_empty() {
+            let behind = self.watches.values().filter(|entry| entry.seen < revision);
+            return self.hub.notify_progress(&self.stream_queue, behind.map(|it| &it.watcher));
+        }
         let complete = |entry: &WatchEntry| {
             entry.watcher.requested_start <= revision && entry.watcher.serial <= newest
         };
@@ -361,6 +368,9 @@ impl WatchStream {
                 None => false,
             };
             if due {
+                if let Some(entry) = self.watches.get_mut(id) {
+                    entry.seen = revision;
+                }
                 self.outbox.push_back(Response { revision, watch_id: *id, ..Response::default() });
             }
         }
@@ -371,6 +381,7 @@ impl WatchStream {
         let Some(entry) = self.current(&watcher) else { return };
         entry.idle = false;
         let last = events.last().map_or(0, |event| event.revision());
+        entry.seen = last;
         let revision = if revision == 0 { last } else { revision };
         self.outbox.push_back(Response {
             revision,

@@ -378,6 +378,19 @@ impl Hub {
         }
     }
 
+    /// Sends a progress notification to each synced watcher that has not heard of the current
+    /// revision. After a shutdown its client then resumes there, and not below a compaction.
+    pub fn announce_progress(&self) {
+        let shared = self.shared.lock();
+        for stream in shared.streams.iter().flatten() {
+            let _ = stream.outlet.offer(QueueItem::Progress {
+                watch_ids: Vec::new(),
+                revision: shared.next - 1,
+                newest: shared.serial,
+            });
+        }
+    }
+
     // ---- the dispatch task
 
     /// Dispatches events as they are published, until cancelled.
