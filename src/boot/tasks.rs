@@ -214,7 +214,8 @@ pub fn for_background_work(
     }
     let (history, leadership) =
         (Arc::new(StateHistory(server.state.clone())), Arc::new(RaftLeadership::of(server)));
-    let compactor = Compactor::new(server.config.auto_compaction, history, leadership);
+    let compactor = Compactor::new(server.config.auto_compaction, history, leadership)
+        .with_times(server.revision_times.clone());
     group.start("auto compaction", |stop| compactor.run(stop));
     group.start_background("cluster version", server, |server| {
         Box::pin(cluster_version::decide(server, server.members.presence()))

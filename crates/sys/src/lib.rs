@@ -30,7 +30,7 @@ use linux::Linux as Native;
 use macos::MacOs as Native;
 pub use posix::{
     check_writable, effective_user, ignore_unused_signals, ignores_hangup, max_open_file_limit,
-    open_file_limit, raise_open_file_limit,
+    open_file_limit, private_directory, private_file, raise_open_file_limit,
 };
 use std::collections::HashMap;
 use std::ffi::c_int;

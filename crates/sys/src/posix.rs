@@ -9,9 +9,22 @@ use std::ffi::c_int;
 use std::fs::{File, TryLockError};
 use std::io;
 use std::os::fd::AsRawFd;
+use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::Path;
 use std::ptr::null_mut;
 use std::time::Duration;
+
+/// Options that open a file for writing. A new one is accessible only to its owner.
+pub fn private_file() -> std::fs::OpenOptions {
+    let mut options = std::fs::OpenOptions::new();
+    options.write(true).create(true).mode(0o600);
+    options
+}
+
+/// Creates a directory and its missing parents, accessible only to their owner.
+pub fn private_directory(path: impl AsRef<Path>) -> io::Result<()> {
+    std::fs::DirBuilder::new().recursive(true).mode(0o700).create(path)
+}
 
 /// Signals that rusd does not use, and whose default action would terminate the process.
 const UNUSED_SIGNALS: [c_int; 8] = [

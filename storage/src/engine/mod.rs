@@ -60,7 +60,7 @@ mod writer;
 
 pub use content::{FrameId, LogEntry, Recovered, RecoveryEvent, Span, StateFrame};
 pub(crate) use copy::BATCH_BYTES as COPY_BATCH_BYTES;
-pub use files::{lock, sync_directory, write_synced};
+pub use files::{keep_owner, lock, sync_directory, write_durably, write_synced};
 pub use format::lowest_format;
 pub use incoming::IncomingDb;
 pub use metrics::EngineMetrics;

@@ -1,6 +1,7 @@
 //! Auto compaction, driven by the leader: retains a period or a number of revisions of history.
 //! Each member then garbage-collects the compacted records from its disk.
 
+use super::revision_times::{RevisionTimes, sample_interval};
 use crate::leases::Leadership;
 use crate::{Error, Server};
 use rusd_config::Retention;
@@ -8,19 +9,14 @@ use rusd_network::tick;
 use rusd_storage::Rejection;
 use rusd_storage::command::{Compact, proposal};
 use rusd_watch::History;
-use std::collections::VecDeque;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 
 const HOUR: Duration = Duration::from_secs(3600);
 /// Compaction interval in `revision` mode.
 const REVISION_INTERVAL: Duration = Duration::from_secs(300);
-
-/// Minimum sampling interval, however short the retention. Compacting more often costs more than it
-/// frees.
-const SAMPLE_INTERVAL_MIN: Duration = Duration::from_millis(100);
 
 /// Delay before GC starts or tries again, so that compactions in quick succession share a round.
 const GC_START_DELAY: Duration = Duration::from_millis(100);
@@ -29,11 +25,12 @@ const GC_POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// An urgent compaction sleeps only while it waits for another thread, and at most this long.
 const URGENT_DELAY: Duration = Duration::from_millis(1);
 
-/// Compacts while this member is the leader; followers only sample revisions.
+/// Compacts while this member is the leader.
 pub struct Compactor {
     retention: Retention,
     history: Arc<dyn History>,
     leadership: Arc<dyn Leadership>,
+    times: Option<RevisionTimes>,
 }
 
 impl Compactor {
@@ -43,7 +40,12 @@ impl Compactor {
         history: Arc<dyn History>,
         leadership: Arc<dyn Leadership>,
     ) -> Self {
-        Self { retention, history, leadership }
+        Self { retention, history, leadership, times: None }
+    }
+
+    /// Uses the member's samples, which outlast a restart. Without them it takes its own.
+    pub fn with_times(self, times: RevisionTimes) -> Self {
+        Self { times: Some(times), ..self }
     }
 
     /// Runs until cancelled.
@@ -61,29 +63,21 @@ impl Compactor {
         }
     }
 
-    /// Samples the revision ten times a period (ten times an hour if the period is longer) and
-    /// compacts to the sample of one period ago.
+    /// Compacts to the revision of one period ago, once a period or hour.
     async fn periodic(&self, period: Duration) {
-        let every = period.min(HOUR);
-        let sample_interval = (every / 10).max(SAMPLE_INTERVAL_MIN);
-        let keep = (period.as_nanos() / sample_interval.as_nanos()) as usize + 1;
-        let mut samples = VecDeque::from([self.history.revision()]);
-        let (mut since, mut wait) = (Duration::ZERO, period);
-        let mut done = 0;
+        let times = self.times.clone().unwrap_or_default();
+        let mut due = Instant::now();
         loop {
-            tokio::time::sleep(sample_interval).await;
-            since += sample_interval;
-            samples.push_back(self.history.revision());
-            while samples.len() > keep {
-                samples.pop_front();
+            if self.times.is_none() {
+                times.add(Instant::now(), self.history.revision());
             }
-            if since < wait {
-                continue;
-            }
-            let target = samples.front().copied().unwrap_or(0);
-            if target == done || self.compact(target).await {
-                done = target;
-                (since, wait) = (Duration::ZERO, every);
+            tokio::time::sleep(sample_interval(self.retention)).await;
+            if Instant::now() >= due
+                && let Some(target) = times.older_than(period)
+                && target > self.history.compact_revision()
+                && self.compact(target).await
+            {
+                due = Instant::now() + period.min(HOUR);
             }
         }
     }
