@@ -191,6 +191,9 @@ pub fn for_background_work(
     let group = TaskGroup { runtime: &Handle::current(), end: stop };
     group.start("garbage collection", |stop| compactor::collect_garbage(server.clone(), stop));
     group.start("certificates", |stop| server.certificates.clone().watch(stop));
+    group.start_background("certificate renewals", server, |server| {
+        Box::pin(server.certificates.log_problems(&server.config))
+    });
     group.start("self-check", |stop| {
         self_check::run(
             server.engine.clone(),

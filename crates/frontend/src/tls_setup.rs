@@ -20,8 +20,7 @@ pub const PEER_TLS_SCHEMES: &[&str] = &["https"];
 pub struct TlsSetup {
     /// The acceptor for client ports.
     pub clients: Option<Arc<Acceptor>>,
-    /// The acceptor for metrics ports. A scraper must connect from an address in its certificate,
-    /// as in etcd.
+    /// The acceptor for metrics ports. It admits the same certificates as that for clients.
     pub metrics: Option<Arc<Acceptor>>,
     /// The acceptor for peer ports.
     pub peers: Option<Arc<Acceptor>>,
@@ -87,7 +86,6 @@ impl TlsSetup {
             let acceptor = wanted.then(|| Acceptor::new(settings).map(Arc::new)).transpose();
             acceptor.map_err(|error| TlsSetupError::Tls { side, error })
         };
-        let metrics = Settings { check_addresses: true, ..clients.clone() };
         let mut dialer = Dialer::default();
         // Without settings the default dialer uses the system's trust store, which is loaded only
         // when an `https` URL is dialled.
@@ -98,7 +96,7 @@ impl TlsSetup {
         }
         Ok(Self {
             clients: acceptor("client", &clients, for_clients)?,
-            metrics: acceptor("client", &metrics, for_metrics)?,
+            metrics: acceptor("client", &clients, for_metrics)?,
             peers: acceptor("peer", &peers, for_peers)?,
             dialer: dialer.from_address(config.peer_local_address),
         })

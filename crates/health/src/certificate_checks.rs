@@ -1,4 +1,4 @@
-//! Health checks of certificate expiry: the members' own, their CAs', and their clients'.
+//! Health checks of certificates: the members' own, their CAs', and their clients'.
 
 use super::member::{CERTIFICATE_WARN_SECS, Member};
 use super::member_checks::days;
@@ -36,7 +36,30 @@ fn of_member(context: &CheckContext<'_>, member: &Member) -> Vec<Finding> {
         let next = vec![renew("--renew")];
         Some(Finding { name: "certificate", members: names(&[member]), text, next })
     };
-    sides.into_iter().filter_map(finding).collect()
+    let renewals = member.renewal_problems.iter().map(|(side, problem)| Finding {
+        name: "certificate",
+        members: names(&[member]),
+        text: format!(
+            "The TLS files for the {side} port of {} were replaced, and {}. Open connections hide \
+             that; correct the files before a member restarts.",
+            member.name,
+            describe_renewal_problem(problem)
+        ),
+        next: vec![Step { on: Some(member.name.clone()), command: "rusd doctor".into() }],
+    });
+    sides.into_iter().filter_map(finding).chain(renewals).collect()
+}
+
+/// Explains a `problem` of the metric `rusd_certificate_problem`.
+pub fn describe_renewal_problem(problem: &str) -> &'static str {
+    match problem {
+        "unreadable" => "one cannot be read, or the key does not match the certificate",
+        "no_server_auth" => "the certificate lacks the key usage serverAuth",
+        "no_client_auth" => "the certificate lacks the key usage clientAuth",
+        "host_missing" => "the certificate does not name an advertised host",
+        "not_yet_valid" => "the certificate is not valid yet",
+        _ => "a member with the same CAs, revocation list and allowed names rejects the certificate",
+    }
 }
 
 fn of_authority(context: &CheckContext<'_>) -> Option<Finding> {

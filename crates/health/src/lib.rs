@@ -24,6 +24,7 @@ mod report;
 mod reported;
 
 pub use canary::{Canary, CanaryStop, Usage};
+pub use certificate_checks::describe_renewal_problem;
 pub use cluster::{Cluster, ForeignEndpoint, REQUEST_TIMEOUT};
 pub use continuous::ContinuousBackup;
 pub use continuous_checks::of_cluster as continuous_backup_of;

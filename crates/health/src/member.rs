@@ -81,6 +81,9 @@ pub struct Member {
     /// The clients whose certificates are due for renewal, if the user may know them.
     #[serde(skip)]
     pub expiring_clients: Vec<String>,
+    /// The side and the problem of TLS files that were replaced since its start.
+    #[serde(skip)]
+    pub renewal_problems: Vec<(String, String)>,
     /// Its clock offset from this machine's.
     pub clock_offset_secs: Option<i64>,
     /// KV hash from the last compaction up to a revision that all members have.
@@ -179,6 +182,8 @@ impl Member {
         self.is_scrub_failing = size("rusd_scrub_failing").map(|failing| failing > 0);
         self.is_backup_failing = size("rusd_backup_failing").map(|failing| failing > 0);
         self.continuous_backup = ContinuousBackup::read(page);
+        let labels = |name| page.labels("rusd_certificate_problem", name).map(str::to_owned);
+        self.renewal_problems = labels("side").zip(labels("problem")).collect();
         let expiry =
             |name: &str| Some(Utc::now().timestamp().saturating_add(page.metric(name)? as i64));
         self.certificate_ends = expiry("rusd_certificate_expiry_seconds{side=\"client\"}");

@@ -114,6 +114,12 @@ fn certificates(page: &mut Page, server: &Server) {
         certificates.add(&[("side", side)], left as f64);
     }
     drop(certificates);
+    let help = "1 if the TLS files that were replaced since the start have this problem.";
+    let mut problems = page.gauges("rusd_certificate_problem", help);
+    for (side, problem) in server.certificates.problems(&server.config) {
+        problems.add(&[("problem", problem), ("side", side)], 1.0);
+    }
+    drop(problems);
     if let Some(left) = server.certificates.ca_left_secs() {
         let help = "Seconds until the first CA certificate expires that this member depends on.";
         page.gauge("rusd_ca_certificate_expiry_seconds", help, left as f64);

@@ -4,6 +4,7 @@
 //! A warning is logged 30 days, 7 days and 1 day before expiry, and an error at expiry and daily
 //! after it. Clients' certificates get the warnings too.
 
+use rusd_config::{Config, urls};
 use rusd_transport::tls::{Acceptor, CertificateInUse, ClientCertificate, Connector};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -70,6 +71,34 @@ impl Certificates {
         let issuers = remote.map(|client| client.certificate.issuer()).collect();
         let certificates: Vec<_> = self.in_use().into_keys().collect();
         Some(ca_expiry(&certificates, issuers)? - now_secs())
+    }
+
+    /// Names what is wrong with the files that were replaced since the start, for each side.
+    pub fn problems(&self, config: &Config) -> Vec<(&'static str, &'static str)> {
+        let problems = self.serving.iter().filter_map(|(side, acceptor)| {
+            let (advertised, dialing) = match *side {
+                "peer" => (&config.advertise_peer_urls, self.dialing.as_deref()),
+                _ => (&config.advertise_client_urls, None),
+            };
+            let secure = advertised.iter().filter(|url| url.starts_with("https:"));
+            let hosts: Vec<_> = secure.filter_map(|url| Some(urls::host_and_port(url)?.0)).collect();
+            Some((*side, acceptor.renewal_problem(&hosts, dialing)?))
+        });
+        problems.collect()
+    }
+
+    /// Logs each of [`Self::problems`] when it appears.
+    pub async fn log_problems(&self, config: &Config) {
+        let mut logged = Vec::new();
+        while !self.serving.is_empty() {
+            tokio::time::sleep(POLL_INTERVAL).await;
+            let problems = self.problems(config);
+            for (side, problem) in problems.iter().filter(|one| !logged.contains(*one)) {
+                let problem = rusd_health::describe_renewal_problem(problem);
+                tracing::error!(side, problem, "the replaced TLS files will fail after a restart");
+            }
+            logged = problems;
+        }
     }
 
     /// Logs the warnings about clients that are due and not in `logged`. Returns all that are due.

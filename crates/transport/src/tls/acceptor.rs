@@ -21,8 +21,8 @@ use tokio_rustls::{LazyConfigAcceptor, TlsStream};
 #[derive(Debug)]
 pub struct Acceptor {
     config: Arc<ServerConfig>,
-    presented: Arc<CertResolver>,
-    verifier: Option<Arc<Verifier>>,
+    pub(super) presented: Arc<CertResolver>,
+    pub(super) verifier: Option<Arc<Verifier>>,
     check_addresses: bool,
     clients: ClientCertificates,
 }
@@ -36,7 +36,7 @@ impl Acceptor {
         let provider = settings.suites.provider();
         seed_rng_early(provider.secure_random);
         let files = settings.pair.as_ref().ok_or(TlsError::NoPair)?;
-        let presented = Arc::new(CertResolver::new(files, &provider)?);
+        let presented = Arc::new(CertResolver::new(files, &provider, true)?);
         let builder = ServerConfig::builder_with_provider(provider.clone())
             .with_protocol_versions(&versions(settings.versions))?;
         let verifier = match settings.requires_client_cert() {
@@ -67,7 +67,7 @@ impl Acceptor {
 
     /// Returns when the current server certificate expires.
     pub fn certificate_expiry(&self) -> Option<SystemTime> {
-        let pair = self.presented.0.get();
+        let pair = self.presented.current();
         let secs = u64::try_from(pair.leaf.as_ref()?.valid_secs.1).unwrap_or(0);
         SystemTime::UNIX_EPOCH.checked_add(Duration::from_secs(secs))
     }
@@ -141,7 +141,7 @@ impl Acceptor {
                     None,
                     rejection::explain_handshake(
                         error,
-                        self.presented.0.get().leaf.as_ref(),
+                        self.presented.current().leaf.as_ref(),
                         trusted,
                         now_secs,
                     ),

@@ -18,8 +18,8 @@ use tokio_rustls::{TlsConnector, TlsStream};
 /// Connects to servers by TLS.
 pub struct Connector {
     tls: TlsConnector,
-    presented: Option<Arc<CertResolver>>,
-    verifier: Arc<Verifier>,
+    pub(super) presented: Option<Arc<CertResolver>>,
+    pub(super) verifier: Arc<Verifier>,
 }
 
 impl std::fmt::Debug for Connector {
@@ -41,7 +41,7 @@ impl Connector {
             .client_pair
             .as_ref()
             .or(settings.pair.as_ref())
-            .map(|files| CertResolver::new(files, &provider))
+            .map(|files| CertResolver::new(files, &provider, false))
             .transpose()?;
         let presented = presented.map(Arc::new);
         let builder = ClientConfig::builder_with_provider(provider.clone())

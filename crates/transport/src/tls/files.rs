@@ -8,6 +8,7 @@ use parking_lot::RwLock;
 use std::os::unix::fs::MetadataExt;
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 /// Device, inode, size and times of a file; `None` if it can't be found.
 type FileStamp = Option<[i64; 7]>;
@@ -19,6 +20,8 @@ pub(super) struct Reloading<T> {
     paths: Vec<PathBuf>,
     read: Read<T>,
     cached: RwLock<(Vec<FileStamp>, Arc<T>)>,
+    /// Whether the last reload has failed.
+    is_stale: AtomicBool,
 }
 
 impl<T> Reloading<T> {
@@ -32,7 +35,7 @@ impl<T> Reloading<T> {
     ) -> Result<Self, TlsError> {
         let identities = stamps(&paths);
         let content = Arc::new(read(&paths)?);
-        Ok(Self { paths, read: Box::new(read), cached: RwLock::new((identities, content)) })
+        Ok(Self { paths, read: Box::new(read), is_stale: false.into(), cached: RwLock::new((identities, content)) })
     }
 
     /// Reads the files for the first time. If that fails, `fallback` is used until they can be
@@ -47,12 +50,18 @@ impl<T> Reloading<T> {
             tracing::warn!(%error, "this file can't be used yet");
             fallback
         });
-        Self { paths, read: Box::new(read), cached: RwLock::new((identities, Arc::new(content))) }
+        Self { paths, read: Box::new(read), is_stale: false.into(), cached: RwLock::new((identities, Arc::new(content))) }
     }
 
     /// The paths of the files.
     pub fn paths(&self) -> &[PathBuf] {
         &self.paths
+    }
+
+    /// Whether the files are unusable, so that earlier content is in use.
+    pub fn is_stale(&self) -> bool {
+        self.get();
+        self.is_stale.load(Ordering::Relaxed)
     }
 
     /// Returns the parsed content. If the new files are unusable, or only one of two was replaced
@@ -66,6 +75,7 @@ impl<T> Reloading<T> {
         drop(cached);
         let read = (self.read)(&self.paths);
         let mut cached = self.cached.write();
+        self.is_stale.store(read.is_err(), Ordering::Relaxed);
         match read {
             Ok(content) => *cached = (now, Arc::new(content)),
             Err(error) => {

@@ -36,8 +36,8 @@ impl CertificateInUse {
 impl CertResolver {
     /// The pair's certificate, and the intermediates that are presented with it.
     pub fn in_use(&self) -> Vec<CertificateInUse> {
-        let Some(file) = self.0.paths().first() else { return Vec::new() };
-        let chain = self.0.get().chain();
+        let Some(file) = self.files.paths().first() else { return Vec::new() };
+        let chain = self.current().chain();
         // A root may be presented too, but verifiers ignore it.
         let needed = chain
             .iter()

@@ -15,6 +15,7 @@
 //! | `trust.rs`, `verify.rs` | trusted CAs; revocation and allow lists |
 //! | `rejection.rs` | explanations of rejected handshakes, for operators |
 //! | `in_use.rs`, `client_certificates.rs` | the certificates to monitor for expiry |
+//! | `renewal.rs` | checks of files that were replaced while in use |
 //! | `addresses.rs` | a peer's SANs against its source address |
 //! | `files.rs`, `pem.rs`, `pair.rs` | reloading and parsing the files |
 //! | `file_content.rs` | diagnostics for files with the wrong content |
@@ -35,6 +36,7 @@ mod issue;
 mod pair;
 pub mod pem;
 mod rejection;
+mod renewal;
 mod settings;
 mod short_rsa;
 mod suites;

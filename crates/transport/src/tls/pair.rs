@@ -6,14 +6,16 @@ use super::pem;
 use super::settings::{PairFiles, TlsError};
 use super::short_rsa::ShortRsaKey;
 use super::x509::Certificate;
+use parking_lot::Mutex;
 use rustls::SignatureScheme;
 use rustls::crypto::CryptoProvider;
-use rustls::pki_types::PrivateKeyDer;
+use rustls::pki_types::{PrivateKeyDer, UnixTime};
 use rustls::sign::{CertifiedKey, SigningKey};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 /// The certificate and key that one side presents to the other.
+#[derive(Debug)]
 pub(super) struct CertKeyPair {
     key: Arc<CertifiedKey>,
     /// The parsed leaf certificate; `None` if it is malformed.
@@ -60,29 +62,49 @@ impl Certificate {
 
 /// Presents the pair that the files hold at the time of each handshake.
 #[derive(Debug)]
-pub(super) struct CertResolver(pub Reloading<CertKeyPair>);
+pub(super) struct CertResolver {
+    pub files: Reloading<CertKeyPair>,
+    pub is_server: bool,
+    /// What the files held at the start.
+    pub initial: Arc<CertKeyPair>,
+    last_presented: Mutex<Arc<CertKeyPair>>,
+}
 
 impl CertResolver {
     /// Reads the files.
     ///
     /// # Errors
     /// They hold no usable pair.
-    pub fn new(files: &PairFiles, provider: &Arc<CryptoProvider>) -> Result<Self, TlsError> {
+    pub fn new(files: &PairFiles, provider: &Arc<CryptoProvider>, is_server: bool) -> Result<Self, TlsError> {
         let provider = provider.clone();
         let read = move |paths: &[PathBuf]| read(paths, &provider);
-        Reloading::new(vec![files.certificate.clone(), files.key.clone()], read).map(Self)
+        let files = Reloading::new(vec![files.certificate.clone(), files.key.clone()], read)?;
+        let initial = files.get();
+        Ok(Self { files, is_server, last_presented: Mutex::new(initial.clone()), initial })
+    }
+
+    /// The pair to present. One without the needed key usage does not replace one that still works.
+    pub fn current(&self) -> Arc<CertKeyPair> {
+        let loaded = self.files.get();
+        let mut last = self.last_presented.lock();
+        let is_fit = |leaf: &Certificate| leaf.has_usage(self.is_server);
+        let works = |leaf| is_fit(leaf) && leaf.is_valid_at(UnixTime::now().as_secs().cast_signed());
+        if loaded.leaf.as_ref().is_none_or(is_fit) || !last.leaf.as_ref().is_some_and(works) {
+            *last = loaded;
+        }
+        last.clone()
     }
 }
 
 impl rustls::server::ResolvesServerCert for CertResolver {
     fn resolve(&self, _: rustls::server::ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
-        Some(self.0.get().key.clone())
+        Some(self.current().key.clone())
     }
 }
 
 impl rustls::client::ResolvesClientCert for CertResolver {
     fn resolve(&self, _: &[&[u8]], _: &[SignatureScheme]) -> Option<Arc<CertifiedKey>> {
-        Some(self.0.get().key.clone())
+        Some(self.current().key.clone())
     }
     fn has_certs(&self) -> bool {
         true

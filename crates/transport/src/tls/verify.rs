@@ -20,13 +20,14 @@ use rustls::{
 use std::collections::HashSet;
 use std::net::{IpAddr, Ipv4Addr};
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 
 /// Verifies clients of a server, and servers for a client.
 #[derive(Debug)]
 pub(super) struct Verifier {
     schemes: Vec<SignatureScheme>,
     roots: Reloading<Roots>,
+    initial_roots: Weak<Roots>,
     /// The revoked serial numbers. While the CRL is unreadable, all certificates are rejected (fail
     /// closed).
     revoked: Option<Reloading<Option<HashSet<Vec<u8>>>>>,
@@ -40,9 +41,11 @@ impl Verifier {
     /// # Errors
     /// The CA file can't be used.
     pub fn new(settings: &Settings, provider: &Arc<CryptoProvider>) -> Result<Arc<Self>, TlsError> {
+        let roots = roots(settings.trusted_ca.as_deref())?;
         Ok(Arc::new(Self {
             schemes: provider.signature_verification_algorithms.supported_schemes(),
-            roots: roots(settings.trusted_ca.as_deref())?,
+            initial_roots: Arc::downgrade(&roots.get()),
+            roots,
             revoked: settings.revoked.clone().map(|path| {
                 Reloading::new_or(
                     vec![path],
@@ -78,7 +81,7 @@ impl Verifier {
     }
 
     /// Verifies the parsed certificates. An error comes with an explanation for the operator.
-    fn verify_peer(
+    pub fn verify_peer(
         &self,
         leaf: &Certificate,
         sent: &[Certificate],
@@ -119,6 +122,16 @@ impl Verifier {
                 rejection::explain_allow_list(&self.allowed),
             ))
         }
+    }
+
+    /// Whether the CA file was reloaded since the start.
+    pub fn has_new_roots(&self) -> bool {
+        Arc::as_ptr(&self.roots.get()) != self.initial_roots.as_ptr()
+    }
+
+    /// Whether the CA file or the revocation list has become unusable.
+    pub fn is_stale(&self) -> bool {
+        self.roots.is_stale() || self.revoked.as_ref().is_some_and(Reloading::is_stale)
     }
 
     /// The trusted CAs, unless verification is skipped.

@@ -72,8 +72,15 @@ impl Purpose<'_> {
 
     /// Section 4.2.1.12.
     fn is_allowed_by(&self, certificate: &Certificate) -> bool {
-        let sufficient = [self.host.map_or(CLIENT_AUTH, |_| SERVER_AUTH), ANY_USAGE];
-        let listed = &certificate.extended_key_usages;
+        certificate.has_usage(self.host.is_some())
+    }
+}
+
+impl Certificate {
+    /// Whether its extended key usages allow it to authenticate a server, or else a client.
+    pub(in crate::tls) fn has_usage(&self, is_server: bool) -> bool {
+        let sufficient = [if is_server { SERVER_AUTH } else { CLIENT_AUTH }, ANY_USAGE];
+        let listed = &self.extended_key_usages;
         listed.is_empty() || listed.iter().any(|usage| sufficient.contains(&&usage[..]))
     }
 }
