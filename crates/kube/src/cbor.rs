@@ -40,7 +40,7 @@ impl<'a> Reader<'a> {
     fn item(&mut self, depth: usize, budget: &mut Budget) -> Result<Value, Error> {
         budget.spend(depth)?;
         let mut head = self.head()?;
-        Ok(match (head.major, head.info) {
+        let value = match (head.major, head.info) {
             (UNSIGNED, _) => head.argument.into(),
             (NEGATIVE, _) => (-1 - i64::try_from(head.argument).or(Err(Error::Damaged))?).into(),
             (BYTES | TEXT, _) => String::from_utf8_lossy(&self.string(head)?).into(),
@@ -57,8 +57,9 @@ impl<'a> Reader<'a> {
                     let Value::String(name) = self.item(depth + 1, budget)? else {
                         return Err(Error::Damaged);
                     };
-                    let value = self.item(depth + 1, budget)?;
-                    if budget.wants(depth, &name) && object.insert(name, value).is_some() {
+                    if !budget.wants(depth, &name) {
+                        self.skip(depth + 1, budget)?;
+                    } else if object.insert(name, self.item(depth + 1, budget)?).is_some() {
                         return Err(Error::Damaged);
                     }
                 }
@@ -76,7 +77,28 @@ impl<'a> Reader<'a> {
             (SIMPLE, 26) => json::float(f32::from_bits(head.argument as u32).into())?,
             (SIMPLE, 27) => json::float(f64::from_bits(head.argument))?,
             _ => return Err(Error::Damaged),
-        })
+        };
+        budget.keep(value)
+    }
+
+    /// Passes over an item without building it.
+    fn skip(&mut self, depth: usize, budget: &mut Budget) -> Result<(), Error> {
+        budget.spend(depth)?;
+        let mut head = self.head()?;
+        match head.major {
+            BYTES | TEXT => drop(self.string(head)?),
+            ARRAY | MAP => {
+                while self.has_next(&mut head) {
+                    self.skip(depth + 1, budget)?;
+                    if head.major == MAP {
+                        self.skip(depth + 1, budget)?;
+                    }
+                }
+            }
+            TAG => self.skip(depth + 1, budget)?,
+            _ => {}
+        }
+        Ok(())
     }
 
     fn head(&mut self) -> Result<Head, Error> {

@@ -3,6 +3,7 @@
 //! `GROUP/PLURAL`; only a group contains a dot.
 
 use crate::{Encoding, encoding, metadata};
+use serde_json::Value;
 
 const DEFAULT_PREFIX: &str = "/registry/";
 /// Directories that are not named after their resource.
@@ -78,13 +79,17 @@ impl<'a> Key<'a> {
     /// Splits a key under any prefix, so that the parts agree with the object in `value`. For an
     /// empty or unreadable value the prefix is a guess.
     pub fn infer(key: &'a [u8], value: &[u8]) -> Option<Self> {
+        Self::infer_from(key, value, metadata(value).ok().as_ref())
+    }
+
+    pub(crate) fn infer_from(key: &'a [u8], value: &[u8], object: Option<&Value>) -> Option<Self> {
         let text = std::str::from_utf8(key).ok()?;
         // At most four segments follow the prefix. Shorter prefixes are tried first.
         let ends = text.rmatch_indices('/').take(4);
         let mut splits: Vec<_> = ends.filter_map(|(at, _)| Self::parse(&text[..at], key)).collect();
         splits.reverse();
         let find = |fits: &dyn Fn(&Self) -> bool| splits.iter().copied().find(fits);
-        let by_object = metadata(value).ok().and_then(|object| {
+        let by_object = object.and_then(|object| {
             let group = object["apiVersion"].as_str()?.split('/').next()?;
             let namespace =
                 object["metadata"]["namespace"].as_str().filter(|name| !name.is_empty());

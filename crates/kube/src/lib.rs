@@ -15,7 +15,7 @@ mod view;
 mod yaml;
 
 pub use key::Key;
-pub use secret::is_secret;
+pub use secret::{is_decoded_secret, is_secret};
 pub use view::{Comparison, View};
 pub use yaml::yaml;
 
@@ -75,7 +75,7 @@ pub fn encoding(value: &[u8]) -> Encoding {
 
 /// Decodes a whole object, including the contents of a Secret.
 pub fn decode(value: &[u8]) -> Result<Value, Error> {
-    decode_within(value, &mut Budget::default())
+    decode_within(value, &mut Budget::new(budget::LARGE_BYTES))
 }
 
 /// Decodes only `apiVersion`, `kind`, and `metadata` without `managedFields`.

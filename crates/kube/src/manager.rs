@@ -2,7 +2,7 @@
 //! whole seconds, so the owners of the changed fields count too. An entry that only lost fields
 //! belongs to someone else. Kubernetes records nobody for an update that only removes fields.
 
-use crate::budget::Budget;
+use crate::budget::{Budget, SMALL_BYTES};
 use crate::json;
 use serde_json::{Map, Value};
 
@@ -14,7 +14,7 @@ pub fn of_change(old: &Value, new: &Value) -> Option<String> {
     if old.is_null() && entries(new).count() > 1 {
         return None;
     }
-    let mut budget = Budget::default();
+    let mut budget = Budget::new(SMALL_BYTES / 2);
     let writers = entries(new).filter(|entry| {
         let parts = ["manager", "operation", "subresource", "time"];
         !entries(old).any(|before| parts.iter().all(|part| before[part] == entry[part]))

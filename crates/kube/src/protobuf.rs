@@ -15,13 +15,13 @@ pub const MAGIC: &[u8] = b"k8s\0";
 const MAX_GUESS_DEPTH: usize = 24;
 
 pub fn decode(bytes: &[u8], budget: &mut Budget) -> Result<Value, Error> {
-    let envelope = Records::parse(bytes.strip_prefix(MAGIC).ok_or(Error::Damaged)?)?;
-    let header = Records::parse(envelope.bytes(1)?)?;
+    let envelope = Records::parse(bytes.strip_prefix(MAGIC).ok_or(Error::Damaged)?, budget)?;
+    let header = Records::parse(envelope.bytes(1)?, budget)?;
     let api_version = String::from_utf8_lossy(header.bytes(1)?);
     let kind = String::from_utf8_lossy(header.bytes(2)?);
     let mut object = fields(Message::of_kind(&api_version, &kind), envelope.bytes(2)?, 0, budget)?;
-    object.insert("apiVersion".into(), api_version.into());
-    object.insert("kind".into(), kind.into());
+    object.insert("apiVersion".into(), budget.keep(api_version.into())?);
+    object.insert("kind".into(), budget.keep(kind.into())?);
     Ok(object.into())
 }
 
@@ -36,9 +36,11 @@ enum Wire<'a> {
 struct Records<'a>(Vec<(u32, Wire<'a>)>);
 
 impl<'a> Records<'a> {
-    fn parse(mut bytes: &'a [u8]) -> Result<Self, Error> {
+    fn parse(mut bytes: &'a [u8], budget: &mut Budget) -> Result<Self, Error> {
         let mut records = Vec::new();
         while !bytes.is_empty() {
+            // The list grows by doubling.
+            budget.allocate(2 * size_of::<(u32, Wire<'_>)>())?;
             records.push(Self::read(&mut bytes).ok_or(Error::Damaged)?);
         }
         records.sort_by_key(|(number, _)| *number);
@@ -89,7 +91,7 @@ fn fields(
     depth: usize,
     budget: &mut Budget,
 ) -> Result<Map<String, Value>, Error> {
-    let mut records = Records::parse(bytes)?;
+    let mut records = Records::parse(bytes, budget)?;
     let mut object = Map::new();
     for field in &message.fields {
         if !budget.wants(depth, field.name)
@@ -137,7 +139,7 @@ fn field_value(
 ) -> Result<Value, Error> {
     let all = records.all(field.number);
     if all.is_empty() && (field.shape != Shape::Plain || field.element == "bytes") {
-        return budget.spend(depth).map(|()| Value::Null);
+        return budget.spend(depth).and_then(|()| budget.keep(Value::Null));
     }
     let mut convert = |wire: Option<Wire<'_>>| element(field.element, wire, depth, budget);
     match field.shape {
@@ -154,22 +156,22 @@ fn field_value(
                     items.push(convert(Some(*wire))?);
                 }
             }
-            Ok(items.into())
+            budget.keep(items.into())
         }
         Shape::Map => {
             let mut map = Map::new();
             for (_, wire) in all {
                 let Wire::Bytes(entry) = wire else { return Err(Error::Damaged) };
-                let entry = Records::parse(entry)?;
+                let entry = Records::parse(entry, budget)?;
                 if entry.0.iter().any(|(number, _)| *number > 2) {
                     return Err(Error::Damaged);
                 }
                 map.insert(
                     String::from_utf8_lossy(entry.bytes(1)?).into(),
-                    convert(entry.one(2)?)?,
+                    element(field.element, entry.one(2)?, depth, budget)?,
                 );
             }
-            Ok(map.into())
+            budget.keep(map.into())
         }
     }
 }
@@ -187,7 +189,7 @@ fn element(
         "double" => Wire::Fixed(&[0; 8]),
         _ => Wire::Bytes(&[]),
     });
-    match (name, wire) {
+    let value = match (name, wire) {
         ("int", Wire::Varint(number)) => Ok(number.cast_signed().into()),
         ("bool", Wire::Varint(number)) => Ok((number != 0).into()),
         ("double", Wire::Fixed(bytes)) => {
@@ -207,7 +209,8 @@ fn element(
             let message = Message::named(name);
             in_form(message, fields(message, bytes, depth, budget)?).ok_or(Error::Damaged)
         }
-    }
+    };
+    budget.keep(value?)
 }
 
 /// Gives a message its JSON form. With unknown fields it stays an object, so that they are shown.
@@ -242,9 +245,10 @@ fn unknown_fields(
 ) -> Result<Map<String, Value>, Error> {
     let mut object = Map::new();
     for field in records.0.chunk_by(|one, other| one.0 == other.0) {
+        let mut convert = |wire| guess(wire, depth, budget).and_then(|value| budget.keep(value));
         let value = match field {
-            [(_, wire)] => guess(*wire, depth, budget),
-            _ => field.iter().map(|(_, wire)| guess(*wire, depth, budget)).collect(),
+            [(_, wire)] => convert(*wire),
+            _ => field.iter().map(|(_, wire)| convert(*wire)).collect(),
         };
         object.insert(format!("{UNKNOWN_FIELD}{}", field[0].0), value?);
     }
@@ -267,7 +271,7 @@ fn guess(wire: Wire<'_>, depth: usize, budget: &mut Budget) -> Result<Value, Err
     let text = std::str::from_utf8(bytes).ok();
     if text.is_none_or(|text| text.contains(char::is_control))
         && depth < MAX_GUESS_DEPTH
-        && let Ok(records) = Records::parse(bytes)
+        && let Ok(records) = Records::parse(bytes, budget)
     {
         return unknown_fields(&records, depth + 1, budget).map(Value::Object);
     }

@@ -18,14 +18,19 @@ const PUBLIC_ANNOTATIONS: [&str; 2] =
 
 /// Whether a value is a Secret, or may be a damaged one. Its bytes must then not be shown either.
 pub fn is_secret(key: &[u8], value: &[u8]) -> bool {
+    is_decoded_secret(key, value, metadata(value).ok().as_ref())
+}
+
+/// Like [`is_secret`], for a caller that has the object or its [`metadata`].
+pub fn is_decoded_secret(key: &[u8], value: &[u8], object: Option<&Value>) -> bool {
     if value.is_empty() || encoding(value) == Encoding::Encrypted {
         return false;
     }
-    let by_value = match metadata(value) {
-        Ok(object) => object["apiVersion"] == "v1" && object["kind"] == "Secret",
-        Err(_) => KIND_MARKS.iter().any(|mark| memchr::memmem::find(value, mark).is_some()),
+    let by_value = match object {
+        Some(object) => object["apiVersion"] == "v1" && object["kind"] == "Secret",
+        None => KIND_MARKS.iter().any(|mark| memchr::memmem::find(value, mark).is_some()),
     };
-    by_value || Key::infer(key, value).is_some_and(|key| key.directory == "secrets")
+    by_value || Key::infer_from(key, value, object).is_some_and(|key| key.directory == "secrets")
 }
 
 /// Replaces the contents with placeholders, which say if they differ from those of `old`.

@@ -4,8 +4,8 @@ use super::*;
 use serde_json::json;
 
 const SECRET_KEY: &[u8] = b"/registry/secrets/shop/login";
-const HIDING: View = View { secrets: false, managed_fields: false };
-const REVEALING: View = View { secrets: true, managed_fields: true };
+const HIDING: View = View { secrets: false, managed_fields: false, large: false };
+const REVEALING: View = View { secrets: true, managed_fields: true, large: true };
 
 fn field(number: u32, content: impl AsRef<[u8]>) -> Vec<u8> {
     let mut bytes = Vec::new();

@@ -1,12 +1,17 @@
 //! Stored values as people see them: YAML without `managedFields` and the contents of Secrets, or a
 //! comment that says why there is none.
 
-use crate::secret::{self, is_secret};
-use crate::{Error, decode, manager, yaml};
+use crate::budget::{Budget, LARGE_BYTES, SMALL_BYTES};
+use crate::secret;
+use crate::{Error, decode_within, manager, yaml};
 use serde_json::Value;
 
 /// Ten times etcd's default request limit.
 const MAX_YAML_BYTES: usize = 15 << 20;
+/// The same in a member.
+const SMALL_YAML_BYTES: usize = 4 << 20;
+/// Bounds the labels and claims that get implied fields, which no budget counts.
+const MAX_IMPLIED: usize = 1000;
 
 /// What to show beyond the default.
 #[derive(Clone, Copy, Debug, Default)]
@@ -15,6 +20,8 @@ pub struct View {
     pub secrets: bool,
     /// `metadata.managedFields`.
     pub managed_fields: bool,
+    /// Objects that take more memory than a member can spare.
+    pub large: bool,
 }
 
 /// Two versions of a value, as texts for a line diff.
@@ -32,19 +39,20 @@ impl View {
     /// Returns what `kubectl get -o yaml` prints. `None` means that the value is damaged or not an
     /// object, and that the caller may show its bytes.
     pub fn show(self, key: &[u8], value: &[u8], mod_revision: i64) -> Option<String> {
-        let mut object = decode(value);
+        let mut object = self.decode(value);
         if let Ok(object) = &mut object {
             // The API server does not store it.
             object["metadata"]["resourceVersion"] = mod_revision.to_string().into();
         }
-        let is_hidden = !self.secrets && is_secret(key, value);
+        let is_hidden = !self.secrets && is_secret(key, value, &object);
         let text = object.and_then(|object| self.text(object, is_hidden, &Value::Null));
         text.map_or_else(|error| comment(&error, value, is_hidden, ""), Some)
     }
 
     /// Prepares a diff; an empty value counts as absent. `None` is as in [`Self::show`].
     pub fn compare(self, key: &[u8], old: &[u8], new: &[u8]) -> Option<Comparison> {
-        let is_hidden = !self.secrets && (is_secret(key, old) || is_secret(key, new));
+        let [old_object, new_object] = [old, new].map(|value| self.decode(value));
+        let is_hidden = !self.secrets && (is_secret(key, old, &old_object) || is_secret(key, new, &new_object));
         let side =
             |value: &[u8], object: Result<Value, Error>, before: &Value, suffix: &str| match object
                 .and_then(|object| self.text(object, is_hidden, before))
@@ -53,7 +61,6 @@ impl View {
                 Err(_) if value.is_empty() => Some(String::new()),
                 Err(error) => comment(&error, value, is_hidden, suffix),
             };
-        let [old_object, new_object] = [old, new].map(decode);
         let before = old_object.as_ref().unwrap_or(&Value::Null);
         let suffix = if old.is_empty() || old == new { "" } else { ", changed" };
         Some(Comparison {
@@ -61,6 +68,10 @@ impl View {
             new: side(new, new_object, before, suffix)?,
             old: side(old, old_object, &Value::Null, "")?,
         })
+    }
+
+    fn decode(self, value: &[u8]) -> Result<Value, Error> {
+        decode_within(value, &mut Budget::new(if self.large { LARGE_BYTES } else { SMALL_BYTES }))
     }
 
     fn text(self, mut object: Value, is_hidden: bool, before: &Value) -> Result<String, Error> {
@@ -76,7 +87,16 @@ impl View {
                 return Err(Error::Damaged);
             }
         }
-        yaml::limited(&object, MAX_YAML_BYTES).ok_or(Error::TooComplex)
+        let max_bytes = if self.large { MAX_YAML_BYTES } else { SMALL_YAML_BYTES };
+        yaml::limited(&object, max_bytes).ok_or(Error::TooComplex)
+    }
+}
+
+/// The metadata may be readable although the whole object is not.
+fn is_secret(key: &[u8], value: &[u8], object: &Result<Value, Error>) -> bool {
+    match object {
+        Ok(object) => secret::is_decoded_secret(key, value, Some(object)),
+        Err(_) => secret::is_secret(key, value),
     }
 }
 
@@ -90,13 +110,17 @@ fn add_implied(object: &mut Value) {
     match ["apiVersion", "kind"].map(|name| object[name].as_str().unwrap_or_default()) {
         ["v1", "PersistentVolumeClaim"] => add(object.get_mut("status"), "phase", "Pending".into()),
         ["batch/v1", "Job"] => {
-            if let Some(labels) = object.pointer("/spec/template/metadata/labels").cloned() {
+            let is_plain = |labels: &&Value| {
+                let labels = labels.as_object().filter(|labels| labels.len() <= MAX_IMPLIED);
+                labels.is_some_and(|labels| labels.values().all(Value::is_string))
+            };
+            if let Some(labels) = object.pointer("/spec/template/metadata/labels").filter(is_plain).cloned() {
                 add(object.get_mut("metadata"), "labels", labels);
             }
         }
         ["apps/v1", "StatefulSet"] => {
             let claims = object.pointer_mut("/spec/volumeClaimTemplates");
-            for claim in claims.and_then(Value::as_array_mut).into_iter().flatten() {
+            for claim in claims.and_then(Value::as_array_mut).into_iter().flatten().take(MAX_IMPLIED) {
                 add(Some(claim), "apiVersion", "v1".into());
                 add(Some(claim), "kind", "PersistentVolumeClaim".into());
             }

@@ -43,6 +43,7 @@ pub fn limited(value: &Value, max_bytes: usize) -> Option<String> {
     emitter.emit(Event::document_end(true)).ok()?;
     drop(emitter);
     let text = String::from_utf8_lossy(&output.bytes).replace(FIRST_ESCAPED, "\\");
+    drop(output);
     Some(text.split(UNINDENT).map(|part| part.trim_end_matches(' ')).collect())
 }
 

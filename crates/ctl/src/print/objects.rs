@@ -39,6 +39,7 @@ impl ObjectPrinter {
         let view = View {
             secrets: flags.bool("show-secrets"),
             managed_fields: flags.bool("show-managed-fields"),
+            large: true,
         };
         Ok(Some(Self { view, value_only: flags.bool("print-value-only"), is_first: true }))
     }

@@ -50,7 +50,7 @@ impl DiffOptions {
         if was == is || (self.hex && !is_hidden) {
             return self.difference(was, is);
         }
-        let view = View { secrets: self.secrets, managed_fields: false };
+        let view = View { secrets: self.secrets, managed_fields: false, large: true };
         let Some(texts) = view.compare(key, was, is) else { return self.difference(was, is) };
         let [old, new] =
             [&texts.old, &texts.new].map(|text| text.strip_suffix('\n').unwrap_or(text).as_bytes());

@@ -48,6 +48,11 @@ export function escapeBytes(bytes) {
 	return text;
 }
 
+/** Escapes what is invisible or reorders text, but keeps lines and backslashes. @param {string} text */
+export function visible(text) {
+	return text.replace(HIDDEN, (character) => ("\\\n\t".includes(character) ? character : escaped(character)));
+}
+
 /** @param {string} character */
 function escaped(character) {
 	return SHORT[character] ?? `\\u{${character.codePointAt(0)?.toString(16)}}`;

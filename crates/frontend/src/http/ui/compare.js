@@ -3,7 +3,7 @@
 // the contents of Secrets.
 
 import { query } from "./api.js";
-import { same, toBase64 } from "./bytes.js";
+import { same, toBase64, visible } from "./bytes.js";
 import { quiet } from "./components.js";
 import { diff } from "./diff.js";
 import { h } from "./dom.js";
@@ -24,11 +24,11 @@ export async function compare(name, old, now, { mode, isRevealed }) {
 	if (isHidden && !yaml) return { changes: [], summary: "secret: diff hidden until the value is revealed", isHidden };
 	const isDecoded = yaml && (isHidden || mode === "Formatted");
 	const lines = (/** @type {State | null} */ state, /** @type {string} */ side) =>
-		state ? (isDecoded ? split(yaml[side]) : inMode(state.value, mode).lines) : [];
+		state ? (isDecoded ? split(visible(yaml[side])) : inMode(state.value, mode).lines) : [];
 	const changes = diff(lines(old, "old"), lines(now, "new"));
 	const amount = (/** @type {string} */ wanted) => changes.filter(({ sign }) => sign === wanted).length;
 	const summary = changes.length ? `${plural(amount("+"), "line")} added, ${count(amount("-"))} removed` : explainEmptyDiff(old, now);
-	return { changes, summary, isHidden, manager: yaml?.manager };
+	return { changes, summary, isHidden, manager: yaml?.manager && visible(yaml.manager) };
 }
 
 /** @param {State | null} old @param {State | null} now */

@@ -3,7 +3,7 @@
 // by folder, with the commands that bring it back.
 
 import { query, RpcError } from "./api.js";
-import { escapeBytes, fromBase64, fromText, parentLength, shellWord, toBase64, unescapeBytes } from "./bytes.js";
+import { escapeBytes, fromBase64, fromText, parentLength, shellWord, toBase64, unescapeBytes, visible } from "./bytes.js";
 import { button, command, field, heading, note, quiet, submitted } from "./components.js";
 import { h } from "./dom.js";
 import { count, plural } from "./format.js";
@@ -76,12 +76,12 @@ export function deletions(page, params) {
 		const last = Math.max(...folders.map((folder) => folder.last_revision));
 		const title = kubernetes
 			? kubernetes.namespace
-				? `Namespace ${kubernetes.namespace}`
+				? `Namespace ${visible(kubernetes.namespace)}`
 				: "Cluster-scoped objects"
 			: escapeBytes(fromBase64(name)) || "Keys without a folder";
 		const state = kubernetes?.is_namespace ? "deleted" : namespaceState(namespaces.get(id), last);
 		const undo = undoGroup(folders, state);
-		const kinds = folders.map((folder) => folder.kubernetes && `${resourceName(folder.kubernetes)} ${count(folder.count)}`);
+		const kinds = folders.map((folder) => folder.kubernetes && `${visible(resourceName(folder.kubernetes))} ${count(folder.count)}`);
 		return h(
 			"section",
 			{ key: id, class: "panel deleted", "aria-label": title },
@@ -116,7 +116,7 @@ export function deletions(page, params) {
 		const listed = keys.map((deleted) => {
 			const key = fromBase64(deleted.key);
 			const href = link("key", { name: key, revision: String(deleted.revision - 1) });
-			const text = kubernetes ? objectName(kubernetes, key) : escapeBytes(key);
+			const text = kubernetes ? visible(objectName(kubernetes, key)) : escapeBytes(key);
 			const undo = hasCommands && undoKey(kubernetes, deleted);
 			return h(
 				"li",

@@ -2,7 +2,7 @@
 // Key view: one key's value, metadata and revision history.
 
 import { query, rpc } from "./api.js";
-import { escapeBytes, toBase64, toText } from "./bytes.js";
+import { escapeBytes, toBase64, toText, visible } from "./bytes.js";
 import { button, facts, note, path, quiet } from "./components.js";
 import { h } from "./dom.js";
 import { editor } from "./edit.js";
@@ -55,7 +55,7 @@ export function key(page, params) {
 		const asked = JSON.stringify(display);
 		const options = { revision: Number(state.mod), secrets: display.isRevealed, managed_fields: display.hasManagedFields };
 		const response = await query("decode", { key: toBase64(name), value: toBase64(state.value), ...options });
-		if (asked === JSON.stringify(display)) decoded = { ...response, lines: response.yaml ? split(response.yaml) : null };
+		if (asked === JSON.stringify(display)) decoded = { ...response, lines: response.yaml ? split(visible(response.yaml)) : null };
 	}
 
 	/** A notice that the displayed revision is not the latest. */

@@ -2,7 +2,7 @@
 // The list of keys and folders, with a one-line preview of each value.
 
 import { query } from "./api.js";
-import { escapeBytes, fromBase64, toBase64 } from "./bytes.js";
+import { escapeBytes, fromBase64, toBase64, visible } from "./bytes.js";
 import { h } from "./dom.js";
 import { count, size } from "./format.js";
 
@@ -43,7 +43,7 @@ export function summary({ key, match, preview }) {
 	// The preview vouches only for its own revision.
 	const excerpt = match?.revision === preview.revision && match.excerpt;
 	// The object's name is already in the key.
-	if (preview.kind && !excerpt) return preview.holder ? `${preview.kind}, held by ${preview.holder}` : preview.kind;
+	if (preview.kind && !excerpt) return visible(preview.holder ? `${preview.kind}, held by ${preview.holder}` : preview.kind);
 	const text = lenient.decode(excerpt || fromBase64(preview.begin)).replace(/^k8s\0/, "");
 	return text.replace(/[\p{C}\ufffd\s]+/gu, " ").trim();
 }

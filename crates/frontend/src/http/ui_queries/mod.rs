@@ -49,6 +49,8 @@ const MAX_ADMITTED: usize = 8;
 const QUERY_TIMEOUT: Duration = Duration::from_secs(12);
 /// The least limit for a request body, in case `--max-request-bytes` was once higher.
 const MIN_BODY_LIMIT_BYTES: usize = 5 << 20;
+/// A parsed item takes ten times the memory of its text. The UI sends some hundred at most.
+const MAX_BODY_ITEMS: usize = 50_000;
 
 /// Serves the queries. The caller applies the UI's access rules.
 pub fn router(api: Api) -> Router {
@@ -98,8 +100,8 @@ impl Queries {
             "versions" => self.read::<keys::Versions>(&user, body).await,
             "deletions" => self.read::<deletions::Deletions>(&user, body).await,
             "previews" => self.read::<objects::Previews>(&user, body).await,
-            "decode" => self.worker.run(move || Ok(objects::decode(&parse(&body)?))).await,
-            "compare" => self.worker.run(move || Ok(objects::compare(&parse(&body)?))).await,
+            "decode" => self.worker.run(move || Ok(objects::decode(&parse(body)?))).await,
+            "compare" => self.worker.run(move || Ok(objects::compare(&parse(body)?))).await,
             "startup" => Ok(member::startup(&self.api.metrics)),
             "backups" => {
                 self.api.access.require_root(&user).await?;
@@ -118,7 +120,7 @@ impl Queries {
         if server.local_corruption.is_corrupt() {
             return Err(Error::from(Rejection::Corrupt).into());
         }
-        let query: Q = self.worker.run(move || parse(&body)).await?;
+        let query: Q = self.worker.run(move || parse(body)).await?;
         let ranges = query.ranges();
         let permit =
             access.read(user, |may| ranges.iter().all(|(key, end)| may.may_read(key, end))).await?;
@@ -168,8 +170,11 @@ fn credentials(request: &Request) -> Credentials {
     Credentials::from_http(&bare)
 }
 
-fn parse<T: DeserializeOwned>(body: &[u8]) -> Result<T, Status> {
-    serde_json::from_slice(body).map_err(|error| Status::invalid_argument(error.to_string()))
+fn parse<T: DeserializeOwned>(body: Bytes) -> Result<T, Status> {
+    if memchr::memchr_iter(b',', &body).count() > MAX_BODY_ITEMS {
+        return Err(Status::invalid_argument("the query has too many items"));
+    }
+    serde_json::from_slice(&body).map_err(|error| Status::invalid_argument(error.to_string()))
 }
 
 /// Bytes that are a base64 string in JSON.

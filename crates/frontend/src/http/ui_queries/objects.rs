@@ -8,11 +8,16 @@ use rusd_storage::command::Range;
 use rusd_storage::mvcc::Store;
 use serde::Deserialize;
 use serde_json::{Value, json};
+use std::time::{Duration, Instant};
 
 /// Previews per request: a page of keys.
 const MAX_PREVIEWS: usize = 100;
 /// A request for previews ends after this many bytes of values.
 const MAX_READ_BYTES: usize = 8 << 20;
+/// Or after this time, so that other queries get their turn.
+const MAX_PREVIEW_TIME: Duration = Duration::from_millis(50);
+/// A larger Lease is not decoded for its holder. Real ones have less than 1 KiB.
+const MAX_LEASE_BYTES: usize = 16 << 10;
 /// Length of a preview: more than a line.
 const PREVIEW_BYTES: usize = 200;
 
@@ -30,7 +35,7 @@ pub struct Values {
 
 impl Values {
     fn view(&self) -> View {
-        View { secrets: self.secrets, managed_fields: self.managed_fields }
+        View { secrets: self.secrets, managed_fields: self.managed_fields, large: false }
     }
 }
 
@@ -54,14 +59,17 @@ pub fn compare(request: &Values) -> Value {
 
 fn describe(key: &[u8], value: &[u8]) -> Value {
     let short = |text: &str| text.chars().take(PREVIEW_BYTES).collect::<String>();
-    let mut described = json!({"is_secret": rusd_kube::is_secret(key, value)});
-    match rusd_kube::metadata(value) {
+    let metadata = rusd_kube::metadata(value);
+    let is_secret = rusd_kube::is_decoded_secret(key, value, metadata.as_ref().ok());
+    let mut described = json!({"is_secret": is_secret});
+    match metadata {
         Ok(object) => {
             described["kind"] = object["kind"].as_str().map(short).into();
             described["api_version"] = object["apiVersion"].as_str().map(short).into();
             let marked = &object["metadata"]["deletionTimestamp"];
             described["is_terminating"] = marked.is_string().into();
             if object["kind"] == "Lease"
+                && value.len() <= MAX_LEASE_BYTES
                 && let Ok(lease) = rusd_kube::decode(value)
             {
                 described["holder"] = lease["spec"]["holderIdentity"].as_str().map(short).into();
@@ -90,6 +98,7 @@ impl StoreQuery for Previews {
 
     fn run(&self, store: &Store) -> Result<Value, Error> {
         let mut previews = Vec::new();
+        let began = Instant::now();
         let mut read_bytes = 0;
         for Base64(key) in self.keys.iter().take(MAX_PREVIEWS) {
             let found = store.range(&Range { key: key.clone(), ..Range::default() })?.kvs.pop();
@@ -105,7 +114,7 @@ impl StoreQuery for Previews {
                 }
                 preview
             }));
-            if read_bytes >= MAX_READ_BYTES {
+            if read_bytes >= MAX_READ_BYTES || began.elapsed() >= MAX_PREVIEW_TIME {
                 break;
             }
         }
