@@ -78,15 +78,18 @@ impl Api {
             if !self.access.passwords.verify(&name, user.password_hash(), password.clone()).await? {
                 return Err(log_failed_login(&name, rejected(AuthRejection::AuthFailed)));
             }
+            let tokens = self.access.tokens();
+            let signed = |auth_revision| tokens.sign(&name, auth_revision, user.password_hash());
             if self.server.config.canary {
-                let token = self.access.tokens().issue_local(&name, auth.revision())?;
+                let issue = || tokens.issue_local(&name, auth.revision());
+                let token = signed(auth.revision()).map_or_else(issue, Ok)?;
                 // From here on a revocation finds the token.
                 if self.server.state.auth().revision() == auth.revision() {
                     return Ok((self.server.state.store().revision(), token));
                 }
                 continue;
             }
-            let prefix = self.access.tokens().prefix();
+            let prefix = tokens.prefix();
             let login = command::Authenticate { name: name.clone(), token: prefix.clone() };
             match self
                 .server
@@ -96,10 +99,8 @@ impl Api {
             {
                 Err(Error::Rejected(Rejection::Auth(AuthRejection::AuthOldRevision))) => {}
                 Ok(command::Response::Authenticated { revision, index, auth_revision }) => {
-                    return Ok((
-                        revision,
-                        self.access.tokens().issue(&prefix, &name, index, auth_revision)?,
-                    ));
+                    let issue = || tokens.issue(&prefix, &name, index, auth_revision);
+                    return Ok((revision, signed(auth_revision).map_or_else(issue, Ok)?));
                 }
                 Ok(other) => return Ok((other.revision(), String::new())),
                 Err(error) => return Err(error),

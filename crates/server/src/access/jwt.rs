@@ -2,10 +2,12 @@
 //!
 //! Validation follows golang-jwt: `alg` must match the flag, and `exp` and `nbf`, if present, are
 //! enforced to the second. Issuer, audience and issue time are ignored. A token carries the auth
-//! revision at which it was issued, so any change to users makes it stale.
+//! revision at which it was issued, so any change to users makes it stale. A stale token
+//! still serves for administration, so ours also carry a digest that ties them to the password.
 
 use crate::requests::principal::Principal;
 use aws_lc_rs::hmac;
+use rusd_storage::auth::AuthView;
 use aws_lc_rs::rand::SystemRandom;
 use aws_lc_rs::signature::{
     self, EcdsaKeyPair, EcdsaSigningAlgorithm, Ed25519KeyPair, KeyPair, RsaEncoding, RsaKeyPair,
@@ -23,6 +25,9 @@ use std::time::{Duration, SystemTime};
 
 /// Size of the cache of verified tokens. Verifying a signature costs more than the request itself.
 const MAX_CACHED_TOKENS: usize = 10_000;
+
+/// The claim with the digest of the password.
+const PASSWORD_CLAIM: &str = "rusd_credential";
 
 /// A JWT configuration error. The messages are etcd's where it has one.
 #[derive(Debug, thiserror::Error)]
@@ -53,6 +58,8 @@ pub struct Jwt {
 struct Claims {
     user: Box<str>,
     revision: u64,
+    /// `None` in the tokens of etcd and of other issuers.
+    password: Option<Box<str>>,
     /// Validity period, in Unix seconds.
     valid: (u64, u64),
 }
@@ -187,9 +194,17 @@ impl Jwt {
 
     /// Returns a token for a user; `None` if this member can only verify.
     pub fn sign(&self, user: &str, auth_revision: u64) -> Option<String> {
+        self.sign_for(user, auth_revision, None)
+    }
+
+    /// Like [`Self::sign`], for a token that ends with the password that has this hash.
+    pub(super) fn sign_for(&self, user: &str, auth_revision: u64, password_hash: Option<&[u8]>) -> Option<String> {
         let expires = now().saturating_add(self.ttl.as_secs());
         let header = json!({"alg": self.method.name, "typ": "JWT"});
-        let claims = json!({"exp": expires, "revision": auth_revision, "username": user});
+        let mut claims = json!({"exp": expires, "revision": auth_revision, "username": user});
+        if let Some(hash) = password_hash {
+            claims[PASSWORD_CLAIM] = password_digest(hash).into();
+        }
         let encode = |value: &Value| URL_SAFE_NO_PAD.encode(value.to_string());
         let message = format!("{}.{}", encode(&header), encode(&claims));
         let signature = self.signer.as_ref()?.sign(self.method, message.as_bytes())?;
@@ -198,6 +213,18 @@ impl Jwt {
 
     /// Returns the token's principal, or `None` if the token is invalid or expired.
     pub fn verify(&self, token: &str) -> Option<Principal> {
+        self.claims(token).map(|claims| Principal::new(&claims.user, claims.revision))
+    }
+
+    /// Whether the token's user still exists, with the password that it has logged in with.
+    pub(super) fn is_current(&self, token: &str, auth: &AuthView) -> bool {
+        let Some(claims) = self.claims(token) else { return false };
+        auth.user(&claims.user).is_some_and(|user| {
+            claims.password.is_none_or(|digest| *digest == password_digest(user.password_hash()))
+        })
+    }
+
+    fn claims(&self, token: &str) -> Option<Claims> {
         let known = self.verified.lock().get(token).cloned();
         let claims = match known {
             Some(claims) => claims,
@@ -212,7 +239,7 @@ impl Jwt {
             }
         };
         let (from, until) = claims.valid;
-        (from..until).contains(&now()).then(|| Principal::new(&claims.user, claims.revision))
+        (from..until).contains(&now()).then_some(claims)
     }
 
     fn read(&self, token: &str) -> Option<Claims> {
@@ -239,9 +266,16 @@ impl Jwt {
         Some(Claims {
             user: claims["username"].as_str()?.into(),
             revision: claims["revision"].as_f64()? as u64,
+            password: claims[PASSWORD_CLAIM].as_str().map(Into::into),
             valid: (secs("nbf", 0)?, secs("exp", u64::MAX)?),
         })
     }
+}
+
+/// The key includes bcrypt's random salt, which no token has. So this is of no use for guessing.
+fn password_digest(password_hash: &[u8]) -> String {
+    let key = hmac::Key::new(hmac::HMAC_SHA256, password_hash);
+    URL_SAFE_NO_PAD.encode(&hmac::sign(&key, PASSWORD_CLAIM.as_bytes()).as_ref()[..16])
 }
 
 fn now() -> u64 {

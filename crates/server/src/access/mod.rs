@@ -94,7 +94,15 @@ impl Access {
             // waiting requests, settles whether the token exists.
             let _ = Box::pin(self.read.linearizable()).await;
         }
-        self.tokens.principal(token, self.state.auth_revision()).ok_or(Error::InvalidToken)
+        let revision = self.state.auth_revision();
+        let principal = self.tokens.principal(token, revision).ok_or(Error::InvalidToken)?;
+        if let Tokens::Jwt(jwt) = &*self.tokens
+            && principal.auth_revision() < revision
+            && !jwt.is_current(credentials::text(token), &self.state.auth())
+        {
+            return Err(Error::InvalidToken);
+        }
+        Ok(principal)
     }
 
     /// Returns the token's user if this member already knows the token. For statistics only; it

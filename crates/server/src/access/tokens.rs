@@ -118,6 +118,12 @@ impl Tokens {
         }
     }
 
+    /// Returns a JWT that ends with this password; `None` unless this member signs tokens.
+    pub fn sign(&self, user: &str, auth_revision: u64, password_hash: &[u8]) -> Option<String> {
+        let Self::Jwt(jwt) = self else { return None };
+        jwt.sign_for(user, auth_revision, Some(password_hash))
+    }
+
     /// Issues a token without an entry. A simple one is valid only here. It has index 0, so that
     /// other members refuse it without waiting.
     ///
