@@ -84,6 +84,9 @@ const POLL_INTERVAL: Duration = Duration::from_millis(10);
 #[derive(Debug, thiserror::Error)]
 #[allow(missing_docs)]
 pub enum BootError {
+    /// The audit log is not writable.
+    #[error("--rusd-audit-log: cannot open {0}: {1}")]
+    AuditLog(String, std::io::Error),
     #[error(transparent)]
     Secure(#[from] TlsSetupError),
     #[error(transparent)]
@@ -177,6 +180,10 @@ pub(crate) enum Exit {
 pub(crate) fn prepare(config: &Config) -> Result<TlsSetup, BootError> {
     rusd_identity::canary::check_directory(config).map_err(CanaryError::from)?;
     let secured = TlsSetup::new(config)?;
+    if let Some(audit) = &config.audit {
+        rusd_logging::AuditFile::prepare(audit)
+            .map_err(|error| BootError::AuditLog(audit.path.clone(), error))?;
+    }
     if let Some(backup) = &config.backups.continuous {
         Archive::check_settings(&backup.access)?;
         // On a later start, a missing directory may be a volume that is not mounted.

@@ -4,7 +4,7 @@
 use rusd_server::access::{ETCD_TOKEN_OFFSET, Tokens};
 use rusd_server::consensus::waiters::Waiters;
 use rusd_server::leases::Leases;
-use rusd_storage::command::{ApplyResult, TokenChange};
+use rusd_storage::command::{ApplyResult, Proposal, TokenChange};
 use rusd_storage::raft::ResultSink;
 use rusd_storage::types::LogPosition;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -64,6 +64,12 @@ impl ResultSink for ResultDispatcher {
         if log_end.is_none_or(|end| is_after(position, end)) {
             let index = position.index.saturating_sub(self.token_offset.load(Ordering::Relaxed));
             self.tokens.apply_change(LogPosition { index, ..position }, change);
+        }
+    }
+    fn accepted(&self, position: LogPosition, proposal: &Proposal) {
+        let is_new = |it: &Recovered| it.log_end.is_none_or(|end| is_after(position, end));
+        if self.recovered.get().is_some_and(is_new) {
+            rusd_server::audit::log_change(proposal);
         }
     }
     fn advanced(&self, applied: LogPosition) {

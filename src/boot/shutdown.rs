@@ -126,7 +126,11 @@ async fn steps(
     listeners.end.cancel();
     server.consensus.shutdown().await;
     let (engine, state) = (server.engine.clone(), server.state.clone());
+    let audit = listeners.api.access.audit().cloned();
     let close = move || {
+        if let Some(audit) = audit {
+            audit.file().flush();
+        }
         state.flush();
         engine.close()
     };

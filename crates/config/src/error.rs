@@ -180,6 +180,10 @@ pub enum ConfigError {
     BackupKey,
     #[error("--{0} has no effect without --rusd-backup-to")]
     BackupToMissing(&'static str),
+    #[error("--{0} has no effect without --rusd-audit-log")]
+    AuditLogMissing(&'static str),
+    #[error("--rusd-audit-rotation: {0}")]
+    AuditRotation(#[from] super::rotation::RotationError),
 }
 
 impl ConfigError {

@@ -10,6 +10,7 @@
 
 mod addresses;
 pub mod arguments;
+mod audit;
 mod backups;
 mod discovery;
 mod error;
@@ -37,6 +38,7 @@ pub mod urls;
 pub mod value;
 mod yaml;
 
+pub use audit::AuditConfig;
 pub use backups::{BackupConfig, ContinuousConfig};
 pub use discovery::{Discovery, Domain, Registry};
 pub use error::{ConfigError, Diagnostic, ParseError};
@@ -227,6 +229,8 @@ pub struct Config {
     pub retains_log_for_absent: bool,
     /// Web UI settings.
     pub ui: UiConfig,
+    /// The audit log; `None` if it is off.
+    pub audit: Option<AuditConfig>,
 }
 
 /// A user name and password. `Debug` omits the password.
@@ -383,6 +387,7 @@ impl Config {
             storage_format: storage::format(flags)?,
             retains_log_for_absent: !flags.is_set("snapshot-catchup-entries"),
             ui: UiConfig::new(flags),
+            audit: AuditConfig::new(flags)?,
             name,
         })
     }

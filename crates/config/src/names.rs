@@ -67,3 +67,5 @@ pub const HUMAN_LOG_TARGET: &str = "rusd::for_people";
 /// Target of log lines with long field lists, meant only for structured output and
 /// `--log-level=debug`.
 pub const STRUCTURED_LOG_TARGET: &str = "rusd::for_programs";
+/// Target of the lines about changes of users, roles, limits and members. They have no rate limit.
+pub const CHANGE_LOG_TARGET: &str = "rusd::changes";

@@ -30,6 +30,7 @@ use parking_lot::Mutex;
 use recent::RecentSamples;
 use requests::ClientVersions;
 use rusd_server::Server;
+use rusd_server::audit::AuditLog;
 use rusd_server::leases::Leases;
 use rusd_storage::measure::{Counter, Inflight};
 use rusd_watch::Hub;
@@ -136,7 +137,14 @@ impl Metrics {
 
     /// Returns the text of a scrape.
     pub fn render(&self, sources: Sources<'_>) -> Vec<u8> {
+        self.render_with(sources, None)
+    }
+
+    pub(crate) fn render_with(&self, sources: Sources<'_>, audit: Option<&AuditLog>) -> Vec<u8> {
         self.write(|page| {
+            let help = "Audit records that were lost because their disk was too slow or full.";
+            let dropped = audit.map_or(0, |log| log.file().dropped());
+            page.count("rusd_audit_dropped_records_total", help, dropped);
             member::read(page, sources.server);
             canary::read(page, sources.server);
             state::read(page, &sources);

@@ -9,7 +9,9 @@
 //! | `rate_limit.rs` | suppresses and counts repeated lines |
 //! | `queue.rs` | decouples callers from an output that hangs |
 //! | `sinks.rs`, `log_file.rs`, `journal.rs` | log outputs |
+//! | `audit_file.rs` | the output of the audit log |
 
+mod audit_file;
 mod journal;
 mod line;
 mod log_file;
@@ -20,6 +22,7 @@ mod rate_limit;
 mod sinks;
 pub mod spans;
 
+pub use audit_file::AuditFile;
 use journal::NoJournal;
 use line::Line;
 pub use member_names::register_members;
@@ -27,7 +30,7 @@ use parking_lot::Mutex;
 use queue::{FLUSH_TIMEOUT, Item, LineQueue};
 use quiet_start::QuietStart;
 use rate_limit::LogRateLimiter;
-use rusd_config::names::{HUMAN_LOG_TARGET, STRUCTURED_LOG_TARGET};
+use rusd_config::names::{CHANGE_LOG_TARGET, HUMAN_LOG_TARGET, STRUCTURED_LOG_TARGET};
 use rusd_config::text::os_error_text;
 use rusd_config::{Flags, Rotation, RotationError, flags};
 use rusd_gocompat::quote;
@@ -393,7 +396,9 @@ struct OutputLayer(Arc<Output>);
 impl<S: Subscriber> Layer<S> for OutputLayer {
     fn on_event(&self, event: &Event<'_>, _: Context<'_, S>) {
         let line = Line::of(event);
-        if !self.0.only_fatal || line.is_fatal() {
+        if !self.0.only_fatal && event.metadata().target() == CHANGE_LOG_TARGET {
+            self.0.write(&line);
+        } else if !self.0.only_fatal || line.is_fatal() {
             let due = self.0.quiet.lock().filter(line, event.metadata().target());
             for line in due {
                 self.0.submit(line);

@@ -83,6 +83,11 @@ impl LogFile {
         written.err().filter(|_| !was_failing)
     }
 
+    /// Whether the last write has failed.
+    pub fn is_failing(&self) -> bool {
+        self.failing
+    }
+
     fn append(&mut self, line: &[u8]) -> io::Result<()> {
         let mut file = self.file.as_ref().ok_or(ErrorKind::NotFound)?;
         if self.torn {

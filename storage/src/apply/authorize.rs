@@ -54,7 +54,7 @@ pub fn precheck(
     }
 }
 
-fn authorize(
+pub(super) fn authorize(
     parts: &StateParts,
     user: &str,
     auth_revision: u64,

@@ -319,6 +319,12 @@ impl State {
             AuthPrecheck::Allowed
         }
     }
+    /// The rejection that a command would get now, if its user is not authorized for it.
+    pub fn denial(&self, user: &str, auth_revision: u64, command: &Command) -> Option<Rejection> {
+        let parts = self.is_auth_enabled().then(|| self.parts())?;
+        let denial = authorize::authorize(&parts, user, auth_revision, command).err()?;
+        Some(check_alarms(&parts, command).err().unwrap_or(denial.into()))
+    }
     /// Whether `permissions` allow reading all keys of all leases.
     pub fn may_read_leases(&self, permissions: &Permissions) -> bool {
         permissions.is_root()

@@ -45,6 +45,8 @@ pub trait ResultSink: Send + Sync + 'static {
     /// token. Entries reapplied after a restart are reported again. Of those inside a snapshot,
     /// only the possible revocations are reported, before its state becomes visible.
     fn token_changed(&self, _position: LogPosition, _change: TokenChange<'_>) {}
+    /// A proposal was applied without a rejection. Called before `applied` for the same entry.
+    fn accepted(&self, _position: LogPosition, _proposal: &crate::command::Proposal) {}
     /// Everything up to `applied` is published. Called once per batch, after the
     /// results of the batch.
     fn advanced(&self, applied: LogPosition);

@@ -150,6 +150,9 @@ impl StateMachine {
             {
                 self.sink.token_changed(at, change);
             }
+            if result.is_ok() {
+                self.sink.accepted(at, &proposal);
+            }
             self.sink.applied(proposal.origin, proposal.sequence, at, result);
         }
         Ok(())

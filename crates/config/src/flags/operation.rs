@@ -392,6 +392,36 @@ pub const RUSD_ONLY: &[Flag] = &[
          authentication enabled.",
     ),
     flag(
+        "rusd-audit-log",
+        File,
+        "",
+        Implemented,
+        "Append a JSON line to this file for each administrative request, login, denial and \
+         snapshot. It names the user, certificate and address, and never a value or a secret.",
+    ),
+    flag(
+        "rusd-audit-writes",
+        Text,
+        "",
+        Implemented,
+        "Comma-separated key prefixes whose writes the audit log records too; * for all keys.",
+    ),
+    flag(
+        "rusd-audit-reads",
+        Text,
+        "",
+        Implemented,
+        "Comma-separated key prefixes whose reads and watches the audit log records too; * for \
+         all keys.",
+    ),
+    flag(
+        "rusd-audit-rotation",
+        Text,
+        "{\"maxsize\": 100, \"maxbackups\": 10}",
+        Implemented,
+        "Rotation of the audit log, with the fields of --log-rotation-config-json.",
+    ),
+    flag(
         "rusd-ui",
         OneOf(&["auto", "on", "off"]),
         "auto",

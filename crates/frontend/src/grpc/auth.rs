@@ -154,9 +154,11 @@ impl Auth for Api {
         request: Request<pb::AuthenticateRequest>,
     ) -> RpcResult<pb::AuthenticateResponse> {
         let caller = request.extensions().get::<Arc<ClientConn>>().cloned();
-        let pb::AuthenticateRequest { name, password } = request.into_inner();
+        let (credentials, pb::AuthenticateRequest { name, password }) = unpack(request);
+        credentials.audit(|call| call.set_target(&name));
         self.server.read.linearizable().await?;
         let (revision, token) = self.log_in(name.clone(), password).await?;
+        credentials.audit(|call| call.set_user(&name));
         if let Some(caller) = caller {
             caller.logged_in(&name);
         }

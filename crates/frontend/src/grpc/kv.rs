@@ -17,7 +17,7 @@ use rusd_server::continuous::is_hold_ending;
 use rusd_server::requests::quota;
 use rusd_storage::KeyValue;
 use rusd_storage::Rejection;
-use rusd_storage::apply::{AuthPrecheck, ranges};
+use rusd_storage::apply::ranges;
 use rusd_storage::command::{self, Compact, DeleteRange, Put, Range, proposal::Command};
 use rusd_storage::raft::run_blocking;
 use std::sync::Arc;
@@ -65,7 +65,7 @@ impl Kv for Api {
         self.read_barrier(serializable, range.revision).await?;
         let permit = self
             .access
-            .read(&credentials, |may| may.may_read(&range.key, &range.range_end))
+            .read_keys(&credentials, &[(&range.key, &range.range_end)])
             .await?;
         self.server.measures.keys.ranges.inc();
         let chunks = range_stream::chunks(self.clone(), range, permit);
@@ -174,14 +174,7 @@ impl Api {
         command: Command,
         credentials: &Credentials,
     ) -> Result<(command::Response, Option<Arc<Reservation>>), Status> {
-        let principal = self.access.principal(credentials).await?;
-        // A request that will be rejected must not cost an index scan, nor leak the size of data
-        // that its user cannot read.
-        if self.server.state.precheck_auth(principal.name(), principal.auth_revision(), &command)
-            != AuthPrecheck::Allowed
-        {
-            return Ok((self.server.propose.submit(command, &principal).await?, None));
-        }
+        let principal = self.access.write(credentials, &command).await?;
         let deletes = rusd_server::limits::admit(&self.server, &command)?;
         quota::admit(&self.server, quota::cost(&command)).await?;
         let store = self.server.state.store();
@@ -202,6 +195,7 @@ impl Api {
         }
         let reserved = self.reserve(bytes).await?;
         let response = self.server.propose.submit(command, &principal).await?;
+        credentials.audit(|call| call.applied(&response));
         deletes.charge(&response);
         Ok((response, reserved))
     }
@@ -269,7 +263,7 @@ impl Api {
         allow_chunked: bool,
     ) -> Result<RangeOutput, Status> {
         let permit =
-            self.access.read(credentials, |may| may.may_read(&range.key, &range.range_end)).await?;
+            self.access.read_keys(credentials, &[(&range.key, &range.range_end)]).await?;
         self.server.measures.keys.ranges.inc();
         let store = self.server.state.store();
         if !store.should_read_inline(&range) {

@@ -31,6 +31,7 @@ pub async fn grant(
     loop {
         let chosen = if id == 0 { rand::rng().random_range(1..=i64::MAX) } else { id };
         let command = proposal::Command::LeaseGrant(LeaseGrant { id: chosen, ttl_secs });
+        rusd_server::limits::admit(server, &command)?;
         quota::admit(server, quota::cost(&command)).await?;
         match server.propose.submit(command, principal).await {
             Err(Error::Rejected(Rejection::LeaseExists)) if id == 0 => continue,
@@ -75,12 +76,11 @@ impl pb::lease_server::Lease for Api {
     ) -> Result<Response<pb::LeaseRevokeResponse>, Status> {
         let _step = child_spans::lease_revoke(&request);
         let (credentials, request) = unpack(request);
-        let principal = self.access.require_authenticated(&credentials).await?;
-        let applied = self
-            .server
-            .propose
-            .submit(proposal::Command::LeaseRevoke(LeaseRevoke { id: request.id }), &principal)
-            .await?;
+        self.access.require_authenticated(&credentials).await?;
+        let command = proposal::Command::LeaseRevoke(LeaseRevoke { id: request.id });
+        let principal = self.access.write(&credentials, &command).await?;
+        let applied = self.server.propose.submit(command, &principal).await?;
+        credentials.audit(|call| call.applied(&applied));
         Ok(Response::new(pb::LeaseRevokeResponse { header: self.header(applied.revision()) }))
     }
 
@@ -108,6 +108,9 @@ impl pb::lease_server::Lease for Api {
             self.access.confirm(permit)?;
             // The leader may know keys that this member hasn't seen.
             let lease_keys = || found.iter().flat_map(|lease| &lease.keys);
+            for key in lease_keys() {
+                credentials.audit(|call| call.read(key, &[]));
+            }
             let _ = self
                 .access
                 .leases(&credentials, |may| lease_keys().all(|key| may.may_read(key, &[])))

@@ -5,7 +5,7 @@ use super::response_budget::Reservation;
 use super::{Api, blocking_read, response_size};
 use bytes::Bytes;
 use rusd_server::access::Credentials;
-use rusd_storage::apply::{may_read_txn, ranges, read_txn};
+use rusd_storage::apply::{ranges, read_txn};
 use rusd_storage::command::{Compare, Range, Response, Txn};
 use rusd_storage::measure::OperationCounts;
 use rusd_storage::mvcc::Store;
@@ -23,7 +23,7 @@ impl Api {
         txn: Txn,
         credentials: &Credentials,
     ) -> Result<(Response, Option<Arc<Reservation>>), Status> {
-        let permit = self.access.read(credentials, |may| may_read_txn(&txn, may)).await?;
+        let permit = self.access.read_txn(credentials, &txn).await?;
         let store = self.server.state.store();
         let inline = can_run_inline(&store, &txn);
         let (txn, bytes) = if inline {

@@ -44,8 +44,6 @@ use rusd_server::leases::{LeaderLeases, Leases};
 use rusd_server::requests::propose::PendingProposal;
 pub use rusd_server::status;
 use rusd_server::{Error, Server};
-use rusd_storage::apply::AuthPrecheck;
-use rusd_storage::command::limit::Kind;
 use rusd_storage::command::{Response, proposal};
 use rusd_watch::Hub;
 use std::borrow::BorrowMut;
@@ -125,16 +123,14 @@ impl Api {
         credentials: &Credentials,
         pending: impl BorrowMut<PendingProposal>,
     ) -> Result<Response, Error> {
-        let principal = self.access.principal(credentials).await?;
-        let (state, limits) = (&self.server.state, &self.server.limits);
-        // A request that will be rejected must not consume the write rate limit.
-        let is_limited = (limits.has(Kind::Writes) || limits.has(Kind::Size))
-            && state.precheck_auth(principal.name(), principal.auth_revision(), &command)
-                == AuthPrecheck::Allowed;
-        let deletes =
-            is_limited.then(|| rusd_server::limits::admit(&self.server, &command)).transpose()?;
+        let mut principal = self.access.write(credentials, &command).await?;
+        if !matches!(command, proposal::Command::Txn(_) | proposal::Command::DeleteRange(_)) {
+            principal = self.access.actor(credentials, principal);
+        }
+        let deletes = rusd_server::limits::admit(&self.server, &command)?;
         let response = self.server.propose.submit_tracked(command, &principal, pending).await?;
-        deletes.unwrap_or_default().charge(&response);
+        credentials.audit(|call| call.applied(&response));
+        deletes.charge(&response);
         Ok(response)
     }
 }

@@ -7,7 +7,7 @@ use rusd_server::Error;
 use rusd_server::access::Credentials;
 use rusd_server::requests::propose::PendingProposal;
 use rusd_storage::KeyValue;
-use rusd_storage::apply::{may_read_txn, read_txn};
+use rusd_storage::apply::{read_txn};
 use rusd_storage::command::{
     Compare, DeleteRange, Operation, Put, Range, Response as Applied, SortOrder, SortTarget, Txn,
     compare, operation, proposal,
@@ -160,7 +160,7 @@ impl Recipe {
         let txn =
             Txn { success: ranges.into_iter().cloned().map(read).collect(), ..Txn::default() };
         self.api.server.read.linearizable().await?;
-        let permit = self.api.access.read(&self.credentials, |may| may_read_txn(&txn, may)).await?;
+        let permit = self.api.access.read_txn(&self.credentials, &txn).await?;
         let store = self.api.server.state.store();
         let response = run_blocking(|| read_txn(&store, &txn, &mut OperationCounts::default()))?;
         self.api.access.confirm(permit)?;

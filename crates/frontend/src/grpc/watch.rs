@@ -115,7 +115,7 @@ impl WatchSession {
                 match self
                     .api
                     .access
-                    .read(&self.credentials, |may| may.may_read(key, &create.range_end))
+                    .read_keys(&self.credentials, &[(key, &create.range_end)])
                     .await
                 {
                     // As in etcd, the permission is not checked again: a watch outlives its token

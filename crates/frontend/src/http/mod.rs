@@ -249,7 +249,8 @@ async fn only_get(request: Request, next: Next) -> Response {
 async fn metrics(State(api): State<Api>, headers: HeaderMap) -> Response {
     // With `--metrics=extensive` this scans the index.
     let text = run_blocking(|| {
-        api.metrics.render(Sources { server: &api.server, hub: &api.hub, leases: &api.leases })
+        let sources = Sources { server: &api.server, hub: &api.hub, leases: &api.leases };
+        api.metrics.render_with(sources, api.access.audit().map(|log| &**log))
     });
     gzip::response(&headers, "text/plain; version=0.0.4; charset=utf-8; escaping=underscores", text)
 }

@@ -1,6 +1,7 @@
 //! Request credentials: an auth token or the common name of a client certificate. They are
 //! validated lazily.
 
+use crate::audit::AuditedCall;
 use std::fmt;
 use std::sync::Arc;
 use tonic::Request;
@@ -22,6 +23,7 @@ pub struct CertificateName(pub Arc<str>);
 pub struct Credentials {
     pub(super) token: Option<Token>,
     pub(super) name: Option<Arc<str>>,
+    audit: Option<Arc<AuditedCall>>,
 }
 
 /// A raw token. Clones share its bytes.
@@ -30,23 +32,30 @@ pub(super) type Token = MetadataValue<Ascii>;
 impl Credentials {
     /// Extracts the credentials from the request's metadata and the connection's certificate.
     pub fn of<T>(request: &Request<T>) -> Self {
-        Self::from_parts(request.metadata(), request.extensions().get())
+        Self::from_parts(request.metadata(), request.extensions())
     }
 
     /// Extracts the credentials from a raw HTTP request, before it is routed to a service.
     pub fn from_http<B>(request: &http::Request<B>) -> Self {
         Self::from_parts(
             &MetadataMap::from_headers(request.headers().clone()),
-            request.extensions().get(),
+            request.extensions(),
         )
     }
 
-    fn from_parts(metadata: &MetadataMap, name: Option<&CertificateName>) -> Self {
+    /// Adds to the request's audit record, if the audit log is on.
+    pub fn audit(&self, add: impl FnOnce(&AuditedCall)) {
+        if let Some(call) = &self.audit {
+            add(call);
+        }
+    }
+
+    fn from_parts(metadata: &MetadataMap, extensions: &http::Extensions) -> Self {
         let token = TOKEN_KEYS.iter().find_map(|key| metadata.get(*key)).cloned();
-        let name = name
+        let name = extensions.get::<CertificateName>()
             .filter(|_| token.is_none() && !metadata.contains_key(GATEWAY_KEY))
             .map(|CertificateName(name)| name.clone());
-        Self { token, name }
+        Self { token, name, audit: extensions.get().cloned() }
     }
 }
 

@@ -2,8 +2,8 @@
 //!
 //! ```text
 //! connection, metadata -> Credentials -> Access::principal (authenticates lazily)
-//!   write: the principal is stored in the entry; every member authorizes it at apply time
-//!   read:  Access::read -> Permit -> read -> Access::confirm (permissions may have changed)
+//!   write: Access::write -> the principal is stored in the entry -> every member authorizes it
+//!   read:  Access::read_keys -> Permit -> read -> Access::confirm (permissions may have changed)
 //! ```
 //!
 //! Checks run in etcd's order: request validation, then ReadIndex (for linearizable reads), then
@@ -19,12 +19,14 @@ pub use credentials::{CertificateName, Credentials, header_token};
 pub use tokens::{Tokens, TokensError};
 
 use crate::Error;
+use crate::audit::AuditLog;
 use crate::consensus::waiters::Waiters;
 use crate::requests::principal::Principal;
 use crate::requests::read::ReadIndex;
 use passwords::Passwords;
 use rusd_config::Config;
-use rusd_storage::apply::State;
+use rusd_storage::apply::{State, may_read_txn, ranges};
+use rusd_storage::command::{Txn, proposal::Command};
 use rusd_storage::auth::Permissions;
 use rusd_storage::{AuthRejection, Rejection};
 use std::sync::Arc;
@@ -43,6 +45,9 @@ pub struct Access {
     read: ReadIndex,
     /// How far the index in a simple token is below that of its entry.
     token_offset: u64,
+    is_canary: bool,
+    max_request_bytes: usize,
+    audit: Option<Arc<AuditLog>>,
 }
 
 /// Proof that a read was authorized. Its result may be returned only after [`Access::confirm`].
@@ -69,7 +74,15 @@ impl Access {
             passwords: Passwords::new(config.bcrypt_cost),
             read,
             token_offset: if config.canary { ETCD_TOKEN_OFFSET } else { 0 },
+            is_canary: config.canary,
+            max_request_bytes: config.max_request_bytes,
+            audit: AuditLog::open(config),
         })
+    }
+
+    /// The audit log, if it is on.
+    pub fn audit(&self) -> Option<&Arc<AuditLog>> {
+        self.audit.as_ref()
     }
 
     /// Authenticates the credentials. The principal is anonymous if auth is disabled or there are
@@ -84,6 +97,7 @@ impl Access {
         let Some(token) = &credentials.token else {
             let name = credentials.name.as_ref();
             return Ok(name.map_or_else(Principal::anonymous, |name| {
+                credentials.audit(|call| call.set_user(name));
                 Principal::new(name, self.state.auth_revision())
             }));
         };
@@ -102,7 +116,69 @@ impl Access {
         {
             return Err(Error::InvalidToken);
         }
+        credentials.audit(|call| call.set_user(principal.name()));
         Ok(principal)
+    }
+
+    /// The principal for an administrative entry. While auth is disabled, it is the user that the
+    /// certificate would be, so that the members can log who has made a change.
+    pub fn actor(&self, credentials: &Credentials, principal: Principal) -> Principal {
+        let name = credentials.name.as_ref().filter(|_| principal.is_anonymous());
+        name.map_or(principal, |name| Principal::new(name, self.state.auth_revision()))
+    }
+
+    /// Authorizes a command, so that a denied one never enters the log.
+    ///
+    /// # Errors
+    /// What applying the command would return to this caller.
+    pub async fn write(&self, credentials: &Credentials, command: &Command) -> Result<Principal, Error> {
+        credentials.audit(|call| call.proposing(command, &self.state));
+        let mut is_current = false;
+        loop {
+            let principal = self.principal(credentials).await?;
+            let Some(denial) = self.state.denial(principal.name(), principal.auth_revision(), command) else {
+                return Ok(principal);
+            };
+            if self.is_canary {
+                return Err(Error::NotForLearner);
+            }
+            if command.encoded_len() > self.max_request_bytes {
+                return Err(Error::RequestTooLarge);
+            }
+            if is_current {
+                return checked(credentials, Err(denial.into()));
+            }
+            // This member may not have applied a grant that another has acknowledged.
+            Box::pin(self.read.linearizable()).await?;
+            is_current = true;
+        }
+    }
+
+    /// Authorizes and audits a read of these keys, each with its range end.
+    ///
+    /// # Errors
+    /// The caller is unauthenticated or lacks the permission.
+    pub async fn read_keys(&self, credentials: &Credentials, ranges: &[(&[u8], &[u8])]) -> Result<Permit, Error> {
+        credentials.audit(|call| {
+            for (key, end) in ranges {
+                call.read(key, end);
+            }
+        });
+        let allowed = |may: &Permissions| ranges.iter().all(|(key, end)| may.may_read(key, end));
+        checked(credentials, self.read(credentials, allowed).await)
+    }
+
+    /// Like [`Self::read_keys`], for the compares and both branches of a read-only txn.
+    pub async fn read_txn(&self, credentials: &Credentials, txn: &Txn) -> Result<Permit, Error> {
+        credentials.audit(|call| {
+            for compare in &txn.compare {
+                call.read(&compare.key, &compare.range_end);
+            }
+            for range in ranges(&txn.success).chain(ranges(&txn.failure)) {
+                call.read(&range.key, &range.range_end);
+            }
+        });
+        checked(credentials, self.read(credentials, |may| may_read_txn(txn, may)).await)
     }
 
     /// Returns the token's user if this member already knows the token. For statistics only; it
@@ -112,7 +188,7 @@ impl Access {
         Some(self.tokens.principal(&token, self.state.auth_revision())?.name().to_owned())
     }
 
-    /// Authorizes a read if `allowed` accepts the caller's permissions.
+    /// Authorizes a read if `allowed` accepts the caller's permissions. It audits no keys.
     ///
     /// # Errors
     /// The caller is unauthenticated or lacks the permission.
@@ -150,7 +226,11 @@ impl Access {
         credentials: &Credentials,
         allowed: impl Fn(&Permissions) -> bool,
     ) -> Result<Permit, Error> {
-        let principal = self.require_authenticated(credentials).await?;
+        let principal = self.require_authenticated(credentials).await;
+        checked(credentials, principal.and_then(|principal| self.check_leases(&principal, allowed)))
+    }
+
+    fn check_leases(&self, principal: &Principal, allowed: impl Fn(&Permissions) -> bool) -> Result<Permit, Error> {
         if !self.state.is_auth_enabled() {
             return Ok(Permit { revision: None });
         }
@@ -193,7 +273,8 @@ impl Access {
             return Ok(());
         }
         let principal = self.principal(credentials).await?;
-        Ok(self.state.auth().must_be_root(principal.name()).map_err(Rejection::from)?)
+        let result = self.state.auth().must_be_root(principal.name());
+        checked(credentials, result.map_err(|denial| Rejection::from(denial).into()))
     }
 
     /// Rejects anonymous callers while auth is enabled. A certificate's common name need not match
@@ -222,4 +303,10 @@ impl Access {
     pub fn tokens(&self) -> &Tokens {
         &self.tokens
     }
+}
+
+/// Reports the result of a permission check to the audit log.
+fn checked<T>(credentials: &Credentials, result: Result<T, Error>) -> Result<T, Error> {
+    credentials.audit(|call| call.checked(result.as_ref().err()));
+    result
 }

@@ -201,6 +201,8 @@ fn puts<T>(prefixes: &PrefixMap<T>, command: &Command) -> BTreeMap<usize, u64> {
         _ if prefixes.is_empty() => BTreeMap::new(),
         Command::Put(put) => prefixes.of(&put.key).map(|index| (index, 1)).collect(),
         Command::Txn(txn) => of_txn(prefixes, txn),
+        // A lease has no key, so only a limit on all keys covers it.
+        Command::LeaseGrant(_) => prefixes.of(&[]).map(|index| (index, 1)).collect(),
         _ => BTreeMap::new(),
     }
 }

@@ -23,6 +23,7 @@ use crate::consensus::leader_transfer::LeaderTransfer;
 use crate::consensus::membership::AppendFailure;
 use crate::consensus::waiters::{ProposalFailure, Waiter, Waiters};
 use crate::leases::Leases;
+use crate::requests::principal::Principal;
 use crate::requests::propose::Proposer;
 use rusd_config::{Config, urls};
 use rusd_identity as identity;
@@ -124,6 +125,11 @@ impl Members {
         peer_urls: &[String],
         learner: bool,
     ) -> Result<(MemberRecord, Vec<MemberRecord>), Error> {
+        self.add_as(peer_urls, learner, &Principal::member()).await
+    }
+
+    /// Like [`Self::add`], in the name of a client.
+    pub async fn add_as(&self, peer_urls: &[String], learner: bool, actor: &Principal) -> Result<(MemberRecord, Vec<MemberRecord>), Error> {
         let peer_urls = parse(peer_urls)?;
         self.check_strict(|view| view.may_add(learner))?;
         let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs();
@@ -135,25 +141,24 @@ impl Members {
             pending_voter: !learner,
             ..MemberRecord::default()
         };
-        let members = self.change(Change::Add(record.clone())).await?;
+        let members = self.change(Change::Add(record.clone()), actor).await?;
         Ok((record, members))
     }
 
     /// Removes a member permanently.
     pub async fn remove(&self, id: u64) -> Result<Vec<MemberRecord>, Error> {
-        self.check_strict(|view| view.may_remove(id, self.me))?;
-        self.change(Change::Remove(id)).await
+        self.change(Change::Remove(id), &Principal::member()).await
     }
 
     /// Gives a member new peer URLs.
     pub async fn update(&self, id: u64, peer_urls: &[String]) -> Result<Vec<MemberRecord>, Error> {
-        let peer_urls = parse(peer_urls)?;
-        self.change(Change::Update(MemberRecord { id, peer_urls, ..MemberRecord::default() })).await
+        let record = MemberRecord { id, peer_urls: peer_urls.into(), ..MemberRecord::default() };
+        self.change(Change::Update(record), &Principal::member()).await
     }
 
     /// Promotes a learner to a voter. Only the leader knows whether it is ready.
     pub async fn promote(&self, id: u64) -> Result<Vec<MemberRecord>, Error> {
-        self.change(Change::Promote(id)).await
+        self.change(Change::Promote(id), &Principal::member()).await
     }
 
     /// Transfers leadership to other members.
@@ -191,11 +196,17 @@ impl Members {
         }
     }
 
-    async fn change(&self, change: Change) -> Result<Vec<MemberRecord>, Error> {
+    /// Removes, updates or promotes a member in the name of `actor`.
+    pub async fn change(&self, mut change: Change, actor: &Principal) -> Result<Vec<MemberRecord>, Error> {
+        match &mut change {
+            Change::Remove(id) => self.check_strict(|view| view.may_remove(*id, self.me))?,
+            Change::Update(record) => record.peer_urls = parse(&record.peer_urls)?,
+            _ => {}
+        }
         let begin = Instant::now();
         let change = ChangeMember { change: Some(change) };
         let (mut waiter, encoded) =
-            self.propose.prepare(proposal::Command::ChangeMember(change.clone()))?;
+            self.propose.prepare_as(proposal::Command::ChangeMember(change.clone()), actor)?;
         let mut maybe_appended = false;
         let driven = self.drive(&change, &mut waiter, encoded, &mut maybe_appended);
         match tokio::time::timeout(self.request_timeout, driven).await {

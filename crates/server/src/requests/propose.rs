@@ -246,7 +246,11 @@ impl Proposer {
     /// Registers and encodes a command without proposing it. Used for membership changes, which
     /// have their own openraft API.
     pub fn prepare(&self, command: proposal::Command) -> Result<(Waiter, EncodedProposal), Error> {
-        let (waiter, proposal, _) = self.0.build_proposal(command, &Principal::member())?;
+        self.prepare_as(command, &Principal::member())
+    }
+
+    pub(crate) fn prepare_as(&self, command: proposal::Command, actor: &Principal) -> Result<(Waiter, EncodedProposal), Error> {
+        let (waiter, proposal, _) = self.0.build_proposal(command, actor)?;
         Ok((waiter, EncodedProposal::of(&proposal, EntryPayloadKind::Members)?))
     }
 

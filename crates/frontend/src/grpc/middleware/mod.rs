@@ -39,6 +39,7 @@ use http::{Extensions, HeaderValue, Request, Response, Version};
 use rusd_logging::spans::Spans;
 use rusd_server::Server;
 use rusd_server::access::{CertificateName, header_token};
+use rusd_server::audit::AuditedCall;
 use rusd_transport::RemotePeer;
 use rusd_watch::client_stats::{ClientConn, ClientCounter};
 use std::convert::Infallible;
@@ -83,6 +84,8 @@ pub struct Middleware {
     caller: Option<Arc<ClientConn>>,
     /// The user named by the client certificate.
     name: Option<CertificateName>,
+    /// The connection's remote end, for the audit log.
+    remote: Option<RemotePeer>,
     spans: Option<Arc<Spans>>,
     /// The connection's local address, for spans.
     local: Option<SocketAddr>,
@@ -107,6 +110,7 @@ impl Middleware {
             web: Router::new(),
             caller: None,
             name: None,
+            remote: None,
             spans,
             local: None,
             conn_extensions,
@@ -138,16 +142,18 @@ impl Middleware {
         let user = name.as_ref().map_or("", |CertificateName(name)| &name[..]);
         let caller = self.metrics.callers.connected(remote.address, address, user);
         conn_extensions.insert(caller.clone());
-        Self { caller: Some(caller), name, local, conn_extensions, ..self.clone() }
+        let remote = Some(remote.clone());
+        Self { caller: Some(caller), name, remote, local, conn_extensions, ..self.clone() }
     }
 
     /// Returns a clone for RPCs that the gateway makes on a client's behalf. As in etcd, the
     /// certificate's name does not authenticate them.
     pub fn for_gateway(&self, remote: &RemotePeer, caller: Option<Arc<ClientConn>>) -> Self {
-        match caller {
+        let middleware = match caller {
             Some(caller) => Self { caller: Some(caller), ..self.clone() },
             None => self.for_connection(&remote.address.into(), None, Extensions::new()),
-        }
+        };
+        Self { remote: Some(remote.clone()), ..middleware }
     }
 
     /// Returns the maximum request size.
@@ -220,6 +226,12 @@ impl Middleware {
                 return ResponseFuture::rejected(status.into_http());
             }
         };
+        let audit = services.api().access.audit().zip(self.remote.as_ref());
+        let audit = audit.map(|(log, remote)| {
+            let call = log.begin(method.path.rsplit('.').next().unwrap_or_default(), remote);
+            request.extensions_mut().insert(call.clone());
+            call
+        });
         let caller = self.caller_of(&request);
         if method.needs_caller
             && let Some(caller) = &caller
@@ -248,6 +260,7 @@ impl Middleware {
             true => in_flight::call(services.clone(), request, caller.clone()),
             false => services.call(request),
         };
+        let call = if let Some(audit) = audit { audited(call, audit) } else { call };
         let call = if let Some(traced) = traced { traced.instrument(call) } else { call };
         ResponseFuture::from_service(
             call,
@@ -278,6 +291,15 @@ impl Middleware {
             },
         )
     }
+}
+
+/// Completes an RPC's audit record when its response begins.
+fn audited(call: CallFuture, audit: Arc<AuditedCall>) -> CallFuture {
+    Box::pin(async move {
+        let response = call.await?;
+        audit.finish(response.extensions().get());
+        Ok(response)
+    })
 }
 
 /// Whether a client announces the API of etcd 3.8 or later. Clients before 3.5 send no version.

@@ -23,7 +23,9 @@ use crate::grpc::{Api, prefix_end};
 use axum::extract::{Path, Request, State};
 use axum::response::{IntoResponse, Response};
 use axum::routing::post;
-use axum::{Json, Router};
+use super::serve::ConnInfo;
+use rusd_server::audit::AuditedCall;
+use axum::{Extension, Json, Router};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
@@ -66,13 +68,19 @@ pub fn router(api: Api) -> Router {
 async fn respond(
     State(queries): State<Arc<Queries>>,
     Path(name): Path<String>,
+    Extension(conn): Extension<ConnInfo>,
     request: Request,
 ) -> Response {
-    match timeout(QUERY_TIMEOUT, queries.run(&name, request)).await {
-        Ok(Ok(value)) => Json(value).into_response(),
-        Ok(Err(status)) => unary_error(&status),
-        Err(_) => unary_error(&Status::deadline_exceeded("the query timed out")),
-    }
+    let audit = queries.api.access.audit().map(|log| log.begin(&format!("UI/{name}"), &conn.remote));
+    let user = credentials(&request, audit);
+    let query = timeout(QUERY_TIMEOUT, queries.run(&name, user.clone(), request));
+    let result = match conn.disconnected.run_until_cancelled(query).await {
+        Some(Ok(result)) => result,
+        Some(Err(_)) => Err(Status::deadline_exceeded("the query timed out")),
+        None => Err(Status::cancelled("the client has disconnected")),
+    };
+    user.audit(|call| call.finish(result.as_ref().err()));
+    result.map_or_else(|status| unary_error(&status), |value| Json(value).into_response())
 }
 
 struct Queries {
@@ -84,8 +92,7 @@ struct Queries {
 }
 
 impl Queries {
-    async fn run(&self, name: &str, request: Request) -> Result<Value, Status> {
-        let user = credentials(&request);
+    async fn run(&self, name: &str, user: Credentials, request: Request) -> Result<Value, Status> {
         if let Err(error) = self.api.access.require_authenticated(&user).await {
             drain_body(request.into_body()).await;
             return Err(error.into());
@@ -122,8 +129,8 @@ impl Queries {
         }
         let query: Q = self.worker.run(move || parse(body)).await?;
         let ranges = query.ranges();
-        let permit =
-            access.read(user, |may| ranges.iter().all(|(key, end)| may.may_read(key, end))).await?;
+        let ranges: Vec<_> = ranges.iter().map(|(key, end)| (&key[..], &end[..])).collect();
+        let permit = access.read_keys(user, &ranges).await?;
         let store = server.state.store();
         let value = self.worker.run(move || Ok(query.run(&store)?)).await?;
         access.confirm(permit)?;
@@ -162,8 +169,11 @@ impl Worker {
 }
 
 /// Only the token counts: as in the gateway, a browser's certificate grants nothing.
-fn credentials(request: &Request) -> Credentials {
+fn credentials(request: &Request, audit: Option<Arc<AuditedCall>>) -> Credentials {
     let mut bare = http::Request::new(());
+    if let Some(audit) = audit {
+        bare.extensions_mut().insert(audit);
+    }
     if let Some(token) = request.headers().get(header::AUTHORIZATION) {
         bare.headers_mut().insert(header::AUTHORIZATION, token.clone());
     }
