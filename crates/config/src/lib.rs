@@ -108,7 +108,7 @@ pub struct Config {
     pub enable_pprof: bool,
     /// `--enable-grpc-gateway`.
     pub gateway: bool,
-    /// `--cors`; `*` stands for all origins, and so does an empty list.
+    /// `--cors`; `*` stands for all origins. Empty if the flag is not given.
     pub cors: Vec<String>,
     /// `--host-whitelist`; `*` stands for all hosts.
     pub host_whitelist: Vec<String>,
@@ -286,6 +286,7 @@ impl Config {
             enable_pprof: flags.boolean("enable-pprof"),
             gateway: flags.boolean("enable-grpc-gateway"),
             cors: match flags.text("cors") {
+                _ if !flags.is_set("cors") => Vec::new(),
                 "*" => vec!["*".into()],
                 origins => urls::texts(&urls::parse_list(origins)?),
             },

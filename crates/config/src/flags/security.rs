@@ -115,7 +115,8 @@ pub const SECURITY: &[Flag] = &[
         Origins,
         "*",
         Implemented,
-        "Comma-separated origins from which browsers may send cross-origin requests; * allows all.",
+        "Comma-separated origins from which browsers may send cross-origin requests; * allows all. \
+         The default does not apply to a browser with a client certificate.",
     ),
     flag(
         "host-whitelist",

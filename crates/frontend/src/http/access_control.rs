@@ -1,8 +1,9 @@
 //! Access control for plain HTTP requests on the client port, in etcd's order: rewrite `/v3beta/`
 //! paths, check the host whitelist, and reject gateway requests that rely on a certificate's common
-//! name. Also implements CORS.
+//! name. Then requests of foreign pages are rejected.
 
-use super::plain_text;
+use super::{origin, plain_text};
+use rusd_server::audit::AuditLog;
 use super::serve::ConnInfo;
 use axum::extract::Request;
 use axum::response::Response;
@@ -17,17 +18,20 @@ use std::sync::Arc;
 pub const GATEWAY: &str = "/v3/";
 /// The prefix that old clients use.
 pub const GATEWAY_BETA: &str = "/v3beta/";
+/// How much of a rejected origin is logged.
+const MAX_ORIGIN_BYTES: usize = 300;
 
 /// Admits or rejects requests. Shared by all connections.
 #[derive(Clone)]
 pub struct AccessControl {
     server: Arc<Server>,
+    audit: Option<Arc<AuditLog>>,
 }
 
 impl AccessControl {
     /// Creates the access control for this member's flags.
-    pub fn new(server: Arc<Server>) -> Self {
-        Self { server }
+    pub fn new(server: Arc<Server>, audit: Option<Arc<AuditLog>>) -> Self {
+        Self { server, audit }
     }
 
     /// Returns `None` to admit a request, or the response that rejects it.
@@ -44,7 +48,7 @@ impl AccessControl {
             *request.uri_mut() = Uri::from_parts(parts).unwrap_or_default();
         }
         if !conn.is_tls {
-            return self.check_host(request);
+            return self.check_host(request).or_else(|| self.check_origin(conn, request));
         }
         let text = "CommonName of client sending a request against gateway will be ignored and not \
              used as expected\n";
@@ -53,6 +57,28 @@ impl AccessControl {
         let is_ui = self.server.config.ui.access != UiAccess::Off && is_same_origin(request);
         (self.has_cert_user(conn) && !is_ui && request.uri().path().starts_with(GATEWAY))
             .then(|| plain_text(StatusCode::BAD_REQUEST, text))
+            .or_else(|| self.check_origin(conn, request))
+    }
+
+    fn check_origin(&self, conn: &ConnInfo, request: &Request) -> Option<Response> {
+        let path = request.uri().path();
+        if !(path.starts_with(GATEWAY) || path.starts_with("/ui"))
+            || request.method() == http::Method::OPTIONS
+            || self.allowed(conn, request).is_some()
+            || !origin::is_foreign(&self.server.config, conn, request)
+        {
+            return None;
+        }
+        let text = "requests from this origin are not allowed; see --cors";
+        let origin = request.headers().get(header::ORIGIN)?.as_bytes();
+        let origin = &*String::from_utf8_lossy(&origin[..origin.len().min(MAX_ORIGIN_BYTES)]);
+        tracing::warn!(origin, remote = %conn.remote.address, "{text}");
+        if let Some(log) = &self.audit {
+            let call = log.begin(&format!("HTTP{path}"), &conn.remote);
+            call.set_target(origin);
+            call.finish(Some(&tonic::Status::permission_denied(text)));
+        }
+        Some(plain_text(StatusCode::FORBIDDEN, format!("{text}\n")))
     }
 
     /// DNS rebinding protection: a web page whose host name resolves to this member could reach it
@@ -100,14 +126,8 @@ impl AccessControl {
 
     /// Returns the `Access-Control-Allow-Origin` value for this origin; `None` if it is not
     /// allowed.
-    pub fn allowed(&self, origin: Option<&HeaderValue>) -> Option<HeaderValue> {
-        let origins = &self.server.config.cors;
-        if origins.is_empty() || origins.iter().any(|origin| origin == "*") {
-            return Some(HeaderValue::from_static("*"));
-        }
-        origin
-            .filter(|origin| origins.iter().any(|allowed| allowed.as_bytes() == origin.as_bytes()))
-            .cloned()
+    pub fn allowed(&self, conn: &ConnInfo, request: &Request) -> Option<HeaderValue> {
+        origin::allowed(&self.server.config, conn, request)
     }
 }
 

@@ -7,6 +7,7 @@ mod gateway;
 pub mod gzip;
 mod h2_compat;
 pub mod health;
+mod origin;
 mod paths;
 mod pings;
 pub mod profiles;
@@ -48,6 +49,7 @@ const DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
 /// Serves everything on the client port except gRPC. The gateway dispatches to `middleware`.
 pub fn client_router(api: Api, middleware: &Middleware) -> Router {
     let server = api.server.clone();
+    let audit = api.access.audit().cloned();
     let routes = metrics_router(api.clone())
         .merge(version_router(server.clone()))
         .merge(vars::router(server.clone()));
@@ -57,7 +59,7 @@ pub fn client_router(api: Api, middleware: &Middleware) -> Router {
     let routes = if server.config.enable_pprof { routes.merge(profiles::router()) } else { routes };
     let gateway = server.config.gateway.then(|| Gateway::new(middleware.clone()));
     Router::new().fallback(handle_client_request).with_state(ClientRoutes {
-        access_control: AccessControl::new(server),
+        access_control: AccessControl::new(server, audit),
         gateway,
         routes,
     })
@@ -86,7 +88,7 @@ async fn handle_client_request(
         drain_body(request.into_body()).await;
         return rejection;
     }
-    let origin = access_control.allowed(request.headers().get(header::ORIGIN));
+    let origin = access_control.allowed(&conn, &request);
     let is_for_gateway = request.uri().path().starts_with(access_control::GATEWAY)
         && request.method() != Method::OPTIONS;
     let mut response = match gateway.filter(|_| is_for_gateway && redirect.is_none()) {
