@@ -30,8 +30,9 @@ is_unused() {
 }
 
 # Replaces a file atomically, because a running member may reload it.
-put() { # put FILE MODE TEXT
-    (umask 077 && printf '%s' "$3" >"/etc/rusd/$1.new")
+put() { # put FILE MODE TEXT [FORMAT]
+    # shellcheck disable=SC2059
+    (umask 077 && printf "${4:-%s}" "$3" >"/etc/rusd/$1.new")
     chown etcd: "/etc/rusd/$1.new"
     chmod "$2" "/etc/rusd/$1.new"
     sync "/etc/rusd/$1.new"
@@ -39,16 +40,16 @@ put() { # put FILE MODE TEXT
 }
 
 # Installs a file that the settings name. It may be a backup key, so no version is ever lost.
-carry() { # carry FILE TEXT
+carry() { # carry FILE ESCAPED_BYTES
     if [ ! -e "/etc/rusd/$1" ]; then
-        put "$1" 600 "$2"
-    elif ! printf '%s' "$2" | cmp -s - "/etc/rusd/$1"; then
+        put "$1" 600 "$2" %b
+    elif ! printf '%b' "$2" | cmp -s - "/etc/rusd/$1"; then
         if ! cmp -s "/etc/rusd/$1" "$installed/$1"; then
             warn "kept /etc/rusd/$1, which differs from the bundle's. To replace it, move it away and run this again"
             return
         fi
         cp -p --backup=numbered "/etc/rusd/$1" "/etc/rusd/$1.old"
-        put "$1" 600 "$2"
+        put "$1" 600 "$2" %b
         changed="${changed:+$changed }/etc/rusd/$1"
     fi
     cp -p "/etc/rusd/$1" "$installed/$1"

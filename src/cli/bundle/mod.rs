@@ -21,7 +21,9 @@ use clap::{Arg, ArgMatches, Command, value_parser};
 use env_file::{EnvFile, UnterminatedValue};
 use host::{Host, is_plain_name};
 use membership::{MembershipError, RunningCluster};
-use rusd_config::Flags;
+use rusd_config::{Config, Flags};
+use rusd_logging::Logging;
+use rusd_server::access::Tokens;
 use rusd_transport::tls::{Certificate, Subject};
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -153,6 +155,9 @@ fn write_all(path: &Path, hosts: &[Host], replaces: bool) -> Result<String, Bund
     }
     let mut output = String::new();
     for name in directory.members.keys() {
+        if let Some(problem) = directory.startup_problem(name) {
+            print_stderr(&format!("Warning: {name} will not start with its settings: {problem}\n"));
+        }
         let bundle = path.join(format!("{name}.sh"));
         certs::write(&bundle, &directory.installer(name)?, 0o600)?;
         if hosts.is_empty() || hosts.iter().any(|host| host.name == *name) {
@@ -340,6 +345,30 @@ impl BundleDirectory {
         all
     }
 
+    /// Checks a member's merged settings as its start would, apart from the files on its host.
+    fn startup_problem(&self, name: &str) -> Option<String> {
+        let settings = self.with_shared(&self.members[name]);
+        let on_host = ["ETCD_CONFIG_FILE", "ETCD_LOG_OUTPUTS", "ETCD_ENABLE_LOG_ROTATION"];
+        let variables = settings.variables().filter(|(name, _)| !on_host.contains(name));
+        let variables: Vec<_> = variables.map(|(name, value)| (name.into(), value.into())).collect();
+        // `read_settings` has reported a value that does not parse.
+        let flags = Flags::read(&[], &variables).ok()?;
+        let config = match Config::new(&flags) {
+            Ok(config) => config,
+            Err(error) => {
+                let advice = error.advice().map(|advice| format!("; {advice}"));
+                return Some(format!("{error}{}", advice.unwrap_or_default()));
+            }
+        };
+        let token = config.auth_token.replace("/etc/rusd", &self.path.to_string_lossy());
+        let mut keys = token.split(',').filter_map(|option| option.split_once("-key="));
+        let has_keys = keys.all(|(_, path)| Path::new(path).exists());
+        let tokens = Tokens::new(&token, config.auth_token_ttl).err().filter(|_| has_keys);
+        (config.initial_cluster_error.map(|error| error.message))
+            .or(tokens.map(|error| error.to_string()))
+            .or_else(|| Some(Logging::new(&flags).err()?.to_string()))
+    }
+
     fn client_variables(&self) -> [(&'static str, String); 4] {
         let endpoints: Vec<&str> =
             self.members.values().filter_map(|one| one.get("ETCD_ADVERTISE_CLIENT_URLS")).collect();
@@ -364,7 +393,8 @@ impl BundleDirectory {
                 "ca.key" => return Err(BundleError::CaKey(variable.into())),
                 "ca.crt" | "member.crt" | "member.key" => {}
                 _ if path.is_file() => {
-                    carried += &format!("    carry {file} {}\n", single_quoted(&read(path)?));
+                    let content = for_printf(&fs::read(&path).map_err(failed(&path))?);
+                    carried += &format!("    carry {file} {}\n", single_quoted(&content));
                 }
                 _ => {
                     let path = path.display();
@@ -434,6 +464,15 @@ fn read_settings(path: &Path) -> Result<EnvFile, BundleError> {
         Err(error) => warn(error.to_string()),
     }
     Ok(file)
+}
+
+/// Escapes any bytes for the shell's `printf %b`.
+fn for_printf(bytes: &[u8]) -> String {
+    let escape = |byte: &u8| match byte {
+        b'\n' | b' '..=b'~' if *byte != b'\\' => char::from(*byte).to_string(),
+        _ => format!("\\0{byte:03o}"),
+    };
+    bytes.iter().map(escape).collect()
 }
 
 fn single_quoted(text: &str) -> String {

@@ -16,7 +16,7 @@ use rusd_config::{StoreAccess, StoreUrl};
 use rusd_transport::Dialer;
 use rusd_transport::tls::{Connector, Settings};
 use std::collections::BTreeMap;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -190,6 +190,7 @@ fn validate(variables: &Variables, provider: &Provider, bucket: &str) -> Result<
                 .parse()
                 .is_ok_and(|uri: ::http::Uri| matches!(uri.scheme_str(), Some("http" | "https")))
     };
+    let has_user = |text: &str| url::Url::parse(text).is_ok_and(|url| url.authority().contains('@'));
     let has_endpoint = provider.endpoints.iter().any(|name| variables.contains_key(*name));
     for (name, value) in variables {
         let is_header = HEADER_VARIABLES.contains(&&name[..]);
@@ -199,6 +200,8 @@ fn validate(variables: &Variables, provider: &Provider, bucket: &str) -> Result<
             "has a space, a control character or a character outside ASCII"
         } else if URL_VARIABLES.contains(&&name[..]) && !is_url(value) {
             "is not a valid endpoint: write https://HOST:PORT or http://HOST:PORT"
+        } else if URL_VARIABLES.contains(&&name[..]) && has_user(value) {
+            "holds a user or a password; credentials have their own variables"
         } else if is_in_host && !is_url(&format!("https://{value}.test")) {
             "can't be part of a host name"
         } else {
@@ -240,7 +243,7 @@ fn variables(access: &StoreAccess, mut variables: Variables) -> Result<Variables
         && !access.instance_role
         && !variables.contains_key(AWS.secrets[0]);
     if let Some(path) = access.credentials_file.clone().or(shared.filter(|_| needs_keys)) {
-        let text = read_text(&path)?;
+        let text = read_text(&path)?.replace("\r\n", "\n").replace('\r', "\n");
         let sections: Vec<&str> = text.lines().filter_map(section).collect();
         // The shell's profile may be meant for another file than the one that a flag names.
         let applies = |name: &&str| access.credentials_file.is_none() || sections.contains(name);
@@ -249,10 +252,14 @@ fn variables(access: &StoreAccess, mut variables: Variables) -> Result<Variables
             let problem = format!("{} has no profile {profile:?} (AWS_PROFILE)", path.display());
             return Err(ArchiveError::Settings(problem));
         }
-        let parsed = parse(&text, profile).map_err(|line| {
+        let (parsed, unused) = parse(&text, profile).map_err(|line| {
             let path = path.display();
             ArchiveError::Settings(format!("line {line} of {path} is not NAME=VALUE"))
         })?;
+        let endpoints = [AWS.endpoints, GOOGLE.endpoints, AZURE.endpoints].concat();
+        let has_endpoint = endpoints.iter().any(|name| parsed.contains_key(*name));
+        report_unused(&path, &unused, has_endpoint || access.url.endpoint.is_some())?;
+        variables.retain(|name, _| !has_endpoint || !endpoints.contains(&&name[..]));
         // Parts of two credentials must not be mixed.
         for name in [AWS.secrets, GOOGLE.secrets, AZURE.secrets, &["AWS_SESSION_TOKEN"]].concat() {
             variables.remove(name);
@@ -263,6 +270,41 @@ fn variables(access: &StoreAccess, mut variables: Variables) -> Result<Variables
     Ok(variables)
 }
 
+/// A line of a credentials file that has no effect. Even its name may be part of a secret.
+#[derive(Debug, PartialEq, Eq)]
+struct UnusedLine {
+    number: usize,
+    may_be_endpoint: bool,
+}
+
+/// Warns of unused lines. Fails if signed requests might go to the wrong server.
+fn report_unused(path: &Path, lines: &[UnusedLine], has_endpoint: bool) -> Result<(), ArchiveError> {
+    let path = path.display();
+    if let Some(line) = lines.iter().find(|line| line.may_be_endpoint && !has_endpoint) {
+        return Err(ArchiveError::Settings(format!(
+            "line {} of {path} has an unknown name; an endpoint is AWS_ENDPOINT_URL, \
+             GOOGLE_BASE_URL or AZURE_STORAGE_ENDPOINT",
+            line.number
+        )));
+    }
+    // A member reads the file again for each connection.
+    static LAST: Mutex<String> = Mutex::new(String::new());
+    let numbers: Vec<_> = lines.iter().map(|line| format!("line {}", line.number)).collect();
+    let warning = format!("ignoring {} of {path}: unknown or repeated name", numbers.join(", "));
+    if std::mem::replace(&mut *LAST.lock(), warning.clone()) != warning && !lines.is_empty() {
+        tracing::warn!("{warning}");
+    }
+    Ok(())
+}
+
+/// The variable that a name in a file stands for. AWS profiles omit the prefix.
+fn known_name(name: &str) -> Option<&'static str> {
+    let providers = [AWS, GOOGLE, AZURE].map(|one| [one.secrets, one.options, one.role].concat());
+    let connection = ["AWS_CA_BUNDLE", "HTTPS_PROXY", "HTTP_PROXY", "NO_PROXY"];
+    let mut known = providers.into_iter().flatten().chain(connection);
+    known.find(|known| *known == name || known.strip_prefix("AWS_") == Some(name))
+}
+
 /// The AWS profile that a line begins.
 fn section(line: &str) -> Option<&str> {
     let name = line.trim().strip_prefix('[')?.split(']').next()?;
@@ -271,25 +313,32 @@ fn section(line: &str) -> Option<&str> {
 
 /// Parses `NAME=VALUE` lines, one profile of an AWS credentials file, or the JSON of a Google
 /// account. Fails with the number of an invalid line, whose text may be a secret.
-fn parse(text: &str, profile: &str) -> Result<Variables, usize> {
+fn parse(text: &str, profile: &str) -> Result<(Variables, Vec<UnusedLine>), usize> {
     if text.trim_start().starts_with('{') {
-        return Ok([("GOOGLE_SERVICE_ACCOUNT_KEY".into(), text.into())].into());
+        return Ok(([("GOOGLE_SERVICE_ACCOUNT_KEY".into(), text.into())].into(), Vec::new()));
     }
     let (mut variables, mut is_chosen) = (Variables::new(), true);
+    let mut unused = Vec::new();
+    let mut numbers = BTreeMap::new();
     for (number, line) in (1_usize..).zip(text.lines().map(str::trim)) {
         if let Some(name) = section(line) {
             is_chosen = name == profile;
         } else if is_chosen && !line.is_empty() && !line.starts_with(['#', ';']) {
             let (name, value) = line.trim_start_matches("export ").split_once('=').ok_or(number)?;
-            let name = match name.trim() {
-                "region" => "AWS_REGION".into(),
-                "endpoint_url" => "AWS_ENDPOINT_URL".into(),
-                name => name.to_uppercase(),
-            };
-            variables.insert(name, value.trim().trim_matches(['"', '\'']).into());
+            let name = name.trim().to_uppercase();
+            let value = value.trim().trim_matches(['"', '\'']);
+            if let Some(name) = known_name(&name) {
+                let earlier = numbers.insert(name, number);
+                unused.extend(earlier.map(|number| UnusedLine { number, may_be_endpoint: false }));
+                variables.insert(name.into(), value.into());
+            } else if !value.is_empty() {
+                let may_be_endpoint = name.contains("ENDPOINT")
+                    || value.starts_with("http") && value.contains("://") && !name.ends_with("_PROXY");
+                unused.push(UnusedLine { number, may_be_endpoint });
+            }
         }
     }
-    Ok(variables)
+    Ok((variables, unused))
 }
 
 #[cfg(test)]
@@ -321,7 +370,7 @@ mod tests {
             "# keys\r\nexport AWS_ACCESS_KEY_ID=\"a\"\r\n\r\nexport AWS_SECRET_ACCESS_KEY='b='\r\n",
             "[default]\naws_access_key_id = a\naws_secret_access_key = b=\n[x]\nregion = r\n",
         ] {
-            assert_eq!(parse(text, "default").as_ref(), Ok(&expected), "{text}");
+            assert_eq!(parse(text, "default"), Ok((expected.clone(), Vec::new())), "{text}");
         }
         assert_eq!(parse("A=1\nsecret", "default"), Err(2));
     }
@@ -351,6 +400,7 @@ mod tests {
             ("AWS_ENDPOINT", "localhost:9000"),
             ("AWS_ENDPOINT_URL_S3", "http://127.0.0.1:99999"),
             ("AWS_ENDPOINT_URL_STS", "http://127.0.0.1/a b"),
+            ("AWS_ENDPOINT_URL", "http://user:password@127.0.0.1:9000"),
             ("AWS_REGION", "<region>"),
         ] {
             let checked = validate(&[(name.into(), value.into())].into(), &AWS, "b");
