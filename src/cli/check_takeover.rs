@@ -14,9 +14,9 @@ pub fn command() -> Command {
         .after_help(
             "Run it on each host while etcd runs, with etcd's user, flags and variables. It checks \
              the directories, the database, the log, the disk space, all members' lists and hashes, \
-             and HTTP/2 on the way to them.\n\nWith authentication, add \
-             --rusd-take-over-user=root:PASSWORD. With --rusd-take-over it requires the disk space \
-             of a live migration.\n\nThe exit code is 1 if a check fails or cannot be completed.",
+             and HTTP/2 on the way to them.\n\nWith authentication, set \
+             ETCD_RUSD_TAKE_OVER_USER=root:PASSWORD. With --rusd-take-over it requires the disk \
+             space of a live migration.\n\nThe exit code is 1 if a check fails or cannot be completed.",
         )
         .arg(Arg::new("flags").value_name("FLAGS").num_args(0..).trailing_var_arg(true).allow_hyphen_values(true).help("etcd's flags"))
 }

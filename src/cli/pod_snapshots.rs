@@ -106,9 +106,9 @@ pub fn stage(matches: &ArgMatches) -> ExitCode {
 }
 
 fn receive(staged: &Path, bump: i64) -> io::Result<()> {
-    fs::DirBuilder::new().recursive(true).mode(0o700).create(staged)?;
+    rusd_sys::private_directory(staged)?;
     let path = staged.join(SNAPSHOT_FILE);
-    let mut file = File::create(&path)?;
+    let mut file = rusd_sys::private_file().truncate(true).open(&path)?;
     if io::copy(&mut io::stdin().lock(), &mut file)? == 0 {
         return Err(io::Error::other("no snapshot on stdin; kubectl exec needs -i"));
     }
@@ -195,7 +195,7 @@ pub fn restore_point(
         ));
     }
     // `rusd restore` would give a new directory to the volume's owner, which only root may do.
-    let created = fs::DirBuilder::new().recursive(true).mode(0o700).create(&config.data_dir);
+    let created = rusd_sys::private_directory(&config.data_dir);
     created.map_err(|error| format!("create {}: {error}", config.data_dir.display()))?;
     print_stderr(&format!("rusd join: restoring {point} from {url}\n"));
     let mut arguments = vec!["restore", "--other-members", "--to-point", point, url];

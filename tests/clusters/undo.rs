@@ -419,7 +419,7 @@ async fn members_map_times_to_revisions() {
         "{ended:?}"
     );
     let ended = undo(&cluster, &["--prefix=", "--before=1000h"]);
-    assert!(ended.code == Some(1) && ended.stderr.contains("only since they started"), "{ended:?}");
+    assert!(ended.code == Some(1) && ended.stderr.contains("only for the last"), "{ended:?}");
     let client = Client::long_timeout(&cluster.members[0].client_url());
     let then = client.put("a", "1").await.expect("a put");
     let url = cluster.members[0].client_url();

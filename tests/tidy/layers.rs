@@ -234,3 +234,21 @@ fn the_library_is_a_harmless_dependency() {
         assert!(line.starts_with("cli = "), "{line}");
     }
 }
+
+/// A file with the default mode is readable by everyone until somebody restricts it. The store's
+/// own files are inside a private directory, and the log is meant to be read.
+#[test]
+fn files_are_created_private() {
+    let allowed = ["storage/src/engine/", "crates/sys/", "crates/logging/src/log_file.rs"];
+    for (path, text) in PRODUCT.iter().flat_map(|root| crate::source::product(root)) {
+        let code = text.split("#[test]").next().unwrap_or_default();
+        let is_open = code.split(';').any(|statement| {
+            ["File::create", ".create(true)", ".create_new(true)"].iter().any(|it| statement.contains(it))
+                && !statement.contains("private_file()")
+        });
+        assert!(
+            !is_open || allowed.iter().any(|prefix| path.starts_with(prefix)),
+            "{path}: use rusd_sys::private_file"
+        );
+    }
+}

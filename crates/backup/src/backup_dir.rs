@@ -173,11 +173,7 @@ impl BackupDir {
         let revision = moment.revision();
         let export = Export::measure(moment, &|| true)?;
         self.check_free_space(export.bytes())?;
-        let file = File::options()
-            .write(true)
-            .create(true)
-            .truncate(true)
-            .mode(0o600)
+        let file = rusd_sys::private_file().truncate(true)
             .open(partial)
             .map_err(failed("create", partial))?;
         let (sender, blocks) = mpsc::channel(QUEUED_BLOCKS);

@@ -126,7 +126,7 @@ pub(super) fn export_rusd(member: &Path, scratch: &Path) -> Result<Database, Ins
     let export = Export::measure(opened.state_machine.pinned_state(), &|| true)?;
     let path = scratch.join(format!(".rusd-export-{}", std::process::id()));
     let failed = |error| InspectError::Scratch { path: path.clone(), error };
-    let file = File::options().write(true).create_new(true).mode(0o600).open(&path);
+    let file = rusd_sys::private_file().create_new(true).open(&path);
     let written = export.write(BufWriter::new(file.map_err(failed)?));
     let database = written.map_err(InspectError::from).and_then(|mut out| {
         out.flush().map_err(failed)?;

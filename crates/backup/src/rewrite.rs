@@ -147,8 +147,7 @@ fn write(
     };
     let old = OpenOptions::new().read(true).write(true).open(path).map_err(failed(path))?;
     let mode = old.metadata().map_err(failed(path))?.mode() & 0o777;
-    let new = OpenOptions::new()
-        .write(true)
+    let new = rusd_sys::private_file()
         .create_new(true)
         .mode(mode)
         .open(temp_path)

@@ -75,7 +75,7 @@ impl Transfers {
     }
 
     fn open(&self) -> io::Result<File> {
-        File::options().read(true).write(true).create(true).truncate(false).open(&self.path)
+        rusd_sys::private_file().read(true).truncate(false).open(&self.path)
     }
 
     /// It is not synced: a slow disk must not hold up a transfer, and a power cut only allows a few

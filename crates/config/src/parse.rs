@@ -24,6 +24,13 @@ impl Flags {
         if flags.boolean("version") {
             return Err(ParseError::Version);
         }
+        for name in ["rusd-take-over-user", "discovery-password"] {
+            if !flags.text(name).is_empty() {
+                let advice = format!("set {} instead", flags::environment_name(name));
+                let message = "every user of this host can read the password in the process list";
+                flags.note_with(true, message, name, Some(advice));
+            }
+        }
         let variable = environment
             .iter()
             .find(|(name, value)| name == "ETCD_CONFIG_FILE" && !value.is_empty());

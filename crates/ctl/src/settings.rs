@@ -56,7 +56,7 @@ impl Invocation {
                 self.flags.inherited().into_iter().map(|(name, _)| name).collect();
             names.sort_unstable();
             for name in names {
-                stderr_line(format_args!("{}={}", variable(name), self.flags.shown(name)));
+                stderr_line(format_args!("{}", redacted(&variable(name), &self.flags.shown(name))));
             }
         }
         let flags = &self.flags;
@@ -129,7 +129,7 @@ impl Invocation {
                 }
                 Some((_, flag, false)) if !value.is_empty() => self.flags.set_from_env(flag, value),
                 _ => {
-                    let whole = format!("{name}={}", text(value));
+                    let whole = redacted(&name, &text(value));
                     log::warn(
                         None,
                         "unrecognized environment variable",
@@ -226,6 +226,16 @@ impl Invocation {
             token if !token.is_empty() => Ok(User::Token(token)),
             _ => read_user(&self.flags.text("user"), self.flags.text("password"), "Password: "),
         }
+    }
+}
+
+/// Formats a variable, which may be misspelled, without its password or token.
+fn redacted(name: &str, value: &str) -> String {
+    let is_secret = ["PASS", "PWD", "TOKEN", "SECRET"].iter().any(|word| name.contains(word));
+    match value.split_once(':') {
+        _ if is_secret && !value.is_empty() => format!("{name}=***"),
+        Some((user, _)) if name.contains("USER") => format!("{name}={user}:***"),
+        _ => format!("{name}={value}"),
     }
 }
 

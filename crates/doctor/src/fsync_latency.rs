@@ -136,7 +136,7 @@ impl ScratchFile {
         let path = directory.join(SCRATCH_FILE_NAME);
         // A killed process may have left it behind.
         let _ = fs::remove_file(&path);
-        let file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&path)?;
+        let file = rusd_sys::private_file().create_new(true).open(&path)?;
         NAMED_FILES.lock().unwrap_or_else(std::sync::PoisonError::into_inner).push(path.clone());
         Ok(Self { file, name: Some(path) })
     }

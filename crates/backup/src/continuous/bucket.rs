@@ -105,6 +105,15 @@ impl Bucket {
         if let Some(directory) = &self.directory {
             std::fs::read_dir(directory).map_err(ArchiveError::file("open", directory))?;
         }
+        // The crate's files get the default mode, so their timeline's directory protects them.
+        if let (Some(directory), Some((timeline, _)), "upload") = (&self.directory, name.split_once('/'), action) {
+            let timeline = directory.join(timeline);
+            if !timeline.exists() {
+                rusd_sys::private_directory(&timeline)
+                    .and_then(|()| rusd_storage::engine::sync_directory(directory))
+                    .map_err(ArchiveError::file("create", &timeline))?;
+            }
+        }
         let request = retries.max(self.retries).apply_to(request);
         match self.block_on(self.cancel.run_until_cancelled(request)) {
             None => Err(ArchiveError::Cancelled),

@@ -106,7 +106,7 @@ impl Archive {
     /// Creates the directory of a `file://` URL, for its owner only. Uploads report a failure.
     pub fn create_directory(access: &StoreAccess) {
         if access.url.scheme == "file" {
-            let _ = DirBuilder::new().recursive(true).mode(0o700).create(&access.url.path);
+            let _ = rusd_sys::private_directory(&access.url.path);
         }
     }
 

@@ -389,7 +389,7 @@ pub const RUSD_ONLY: &[Flag] = &[
         "",
         Implemented,
         "NAME:PASSWORD of a user with the root role, for --rusd-take-over from an etcd with \
-         authentication enabled.",
+         authentication enabled. Prefer the variable, which the process list does not show.",
     ),
     flag(
         "rusd-audit-log",

@@ -81,7 +81,7 @@ async fn fetch(
             },
         )?;
     // Readable by the owner only.
-    let opened = OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(part);
+    let opened = rusd_sys::private_file().truncate(true).open(part);
     let mut file = opened.map_err(|error| {
         let error = error.to_string();
         let why = error.split(" (os error").next().unwrap_or_default().to_lowercase();

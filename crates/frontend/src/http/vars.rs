@@ -63,13 +63,18 @@ fn raft(server: &Server) -> Value {
 /// Returns the command line with secrets redacted.
 fn without_secrets(arguments: impl Iterator<Item = String>) -> Vec<String> {
     let is_secret = |flag: &str| {
-        ["rusd-take-over-user", "discovery-password", "discovery-user"]
+        ["rusd-take-over-user", "discovery-password", "discovery-user", "rusd-backup-to"]
             .contains(&flag.trim_start_matches('-'))
     };
     let mut hides_next = false;
     let shown = |argument: String| match argument.split_once('=') {
         _ if std::mem::take(&mut hides_next) => "***".to_owned(),
         Some((flag, _)) if is_secret(flag) => format!("{flag}=***"),
+        // A URL with a user, and perhaps a password.
+        named if argument.contains("://") && argument.contains('@') => {
+            let flag = named.filter(|(flag, _)| flag.starts_with('-'));
+            flag.map_or("***".into(), |(flag, _)| format!("{flag}=***"))
+        }
         _ => {
             hides_next = is_secret(&argument);
             argument
@@ -86,6 +91,8 @@ fn the_command_line_is_shown_without_secrets() {
         "--rusd-take-over-user=root:x",
         "-discovery-password",
         "y",
+        "--rusd-backup-to=s3://b?endpoint=http://127.0.0.1/?sig=z",
+        "--discovery-endpoints=http://a:z@127.0.0.1:1",
         "--rusd-take-over",
     ]
     .map(String::from);
@@ -95,6 +102,8 @@ fn the_command_line_is_shown_without_secrets() {
         "--rusd-take-over-user=***",
         "-discovery-password",
         "***",
+        "--rusd-backup-to=***",
+        "--discovery-endpoints=***",
         "--rusd-take-over",
     ];
     assert_eq!(without_secrets(given.into_iter()), shown);

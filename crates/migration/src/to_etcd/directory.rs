@@ -336,12 +336,12 @@ fn hand_over(path: &Path, owner: &Metadata) -> io::Result<()> {
 }
 
 pub fn create(path: &Path) -> Result<File, ToEtcdError> {
-    let file = File::options().write(true).create_new(true).mode(0o600).open(path);
+    let file = rusd_sys::private_file().create_new(true).open(path);
     file.map_err(failed("create", path))
 }
 
 fn create_directory(path: &Path) -> Result<(), ToEtcdError> {
-    DirBuilder::new().recursive(true).mode(0o700).create(path).map_err(failed("create", path))
+    rusd_sys::private_directory(path).map_err(failed("create", path))
 }
 
 pub fn rename(from: &Path, to: &Path) -> Result<(), ToEtcdError> {

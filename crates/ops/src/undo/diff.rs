@@ -31,6 +31,9 @@ struct SideJson<'a> {
     bytes: Option<usize>,
     #[serde(serialize_with = "json::base64", skip_serializing_if = "<[u8]>::is_empty")]
     value: &'a [u8],
+    /// Whether the value is left out, because it is a Secret.
+    #[serde(skip_serializing_if = "json::is_zero")]
+    is_hidden: bool,
 }
 
 #[derive(Serialize)]
@@ -222,16 +225,17 @@ impl DiffPrinter<'_> {
             was.as_ref().map_or(&b""[..], |was| &was.value[..]),
             is.as_ref().map_or(&b""[..], |is| &is.value[..]),
         );
+        let is_hidden = self.is_json() && self.detail.hides(key, old, new);
         let difference = if self.keys_only {
             Vec::new()
-        } else if self.is_json() {
+        } else if self.is_json() && !is_hidden {
             self.detail.difference(old, new)
         } else {
             self.detail.describe(key, old, new)
         };
         if self.is_json() {
             let (was, is) =
-                (was.as_ref().map(|was| self.side(was)), is.as_ref().map(|is| self.side(is)));
+                (was.as_ref().map(|was| self.side(was, is_hidden)), is.as_ref().map(|is| self.side(is, is_hidden)));
             return text.add(json::text(&PairJson { key, change, was, is, difference }));
         }
         let mut parts = vec![format!("{change} {}", quote(key))];
@@ -253,7 +257,7 @@ impl DiffPrinter<'_> {
         difference.iter().for_each(|line| text.line(format!("  {line}")));
     }
 
-    fn side<'a>(&self, kv: &'a KeyValue) -> SideJson<'a> {
+    fn side<'a>(&self, kv: &'a KeyValue, is_hidden: bool) -> SideJson<'a> {
         let KeyValue { mod_revision, create_revision, version, lease, value, .. } = kv;
         SideJson {
             mod_revision: *mod_revision,
@@ -261,7 +265,8 @@ impl DiffPrinter<'_> {
             version: *version,
             lease: Some(*lease).filter(|_| !self.keys_only),
             bytes: Some(value.len()).filter(|_| !self.keys_only),
-            value,
+            value: if is_hidden { &[] } else { value },
+            is_hidden,
         }
     }
 

@@ -88,6 +88,9 @@ struct PutJson<'a> {
     bytes: usize,
     #[serde(serialize_with = "json::base64")]
     value: &'a [u8],
+    /// Whether the value is left out, because it is a Secret.
+    #[serde(skip_serializing_if = "json::is_zero")]
+    is_hidden: bool,
     difference: Vec<String>,
 }
 
@@ -259,13 +262,15 @@ impl HistoryPrinter {
     fn change_at(&mut self, kv: Option<&KeyValue>, revision: i64, when: Option<RevisionTime>) {
         let was = self.was.as_ref().map_or(&b""[..], |was| &was.value[..]);
         let shown = if self.out.format == Format::Json {
+            let is_hidden = kv.is_some_and(|kv| self.detail.hides(&kv.key, was, &kv.value));
             let put = kv.map(|kv| PutJson {
                 version: kv.version,
                 create_revision: kv.create_revision,
                 lease: kv.lease,
                 bytes: kv.value.len(),
-                value: &kv.value,
-                difference: self.detail.difference(was, &kv.value),
+                value: if is_hidden { &[] } else { &kv.value },
+ is_hidden,
+ difference: if is_hidden { self.detail.describe(&kv.key, was, &kv.value) } else { self.detail.difference(was, &kv.value) },
             });
             let change = if kv.is_some() { "put" } else { "delete" };
             json::text(&ChangeJson { revision, when, change, is_first_known: self.is_gap, put })

@@ -110,7 +110,7 @@ async fn at(
         return fail(
             FAILED,
             format!(
-                "members have revision timestamps only since they started, at most {known} ago. \
+                "members have revision timestamps only for the last {known}. \
              {advice}"
             ),
         );

@@ -43,10 +43,15 @@ impl DiffOptions {
         Ok(Self { max_lines, hex: flags.bool("hex"), secrets: flags.bool("show-secrets") })
     }
 
+    /// Whether one of the values is a Secret that was not asked for.
+    pub fn hides(self, key: &[u8], was: &[u8], is: &[u8]) -> bool {
+        !self.secrets && (is_secret(key, was) || is_secret(key, is))
+    }
+
     /// Like [`Self::difference`], for people: it decodes Kubernetes objects, and hides Secrets even
     /// with `--hex`.
     pub fn describe(self, key: &[u8], was: &[u8], is: &[u8]) -> Vec<String> {
-        let is_hidden = !self.secrets && (is_secret(key, was) || is_secret(key, is));
+        let is_hidden = self.hides(key, was, is);
         if was == is || (self.hex && !is_hidden) {
             return self.difference(was, is);
         }

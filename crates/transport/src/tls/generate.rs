@@ -65,11 +65,9 @@ pub fn generate(
 fn write(path: &Path, text: &str, mode: u32) -> Result<(), GenerateError> {
     let write = || {
         if let Some(directory) = path.parent() {
-            std::fs::DirBuilder::new().recursive(true).mode(0o700).create(directory)?;
+            rusd_sys::private_directory(directory)?;
         }
-        std::fs::OpenOptions::new()
-            .write(true)
-            .create(true)
+        rusd_sys::private_file()
             .truncate(true)
             .mode(mode)
             .open(path)?

@@ -67,7 +67,7 @@ pub fn render(plan: &mut Plan<'_>) -> (String, usize) {
 /// earlier manifests, or the snapshot, may be the last copy of an object.
 pub fn save(path: &Path, text: &str) -> Outcome {
     let write = || -> io::Result<()> {
-        let mut file = OpenOptions::new().append(true).create(true).mode(0o600).open(path)?;
+        let mut file = rusd_sys::private_file().append(true).open(path)?;
         let metadata = file.metadata()?;
         if metadata.is_file() {
             if metadata.len() > 0 {
