@@ -38,7 +38,7 @@ Usage:
   rusd COMMAND -h         Show the help of a command
 
 Commands:
-  Inspect  status, top, doctor, history, diff, version
+  Inspect  status, top, ui, doctor, history, diff, version
   Operate  add, replace, limit, gateway, grpc-proxy
   Recover  undo, snapshot, backup, restore, utl
   Install  bundle, certs, completion, check-takeover, to-etcd

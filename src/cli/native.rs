@@ -5,7 +5,7 @@ use super::{archive, print_stderr, records};
 use clap::{Arg, ArgAction, Command, value_parser};
 use rusd_ctl::native::{self, Flag, FlagKind, GLOBAL, NativeCommand};
 use rusd_doctor::RunningMember;
-use rusd_ops::{limits, members, status, top, undo};
+use rusd_ops::{limits, members, status, top, ui, undo};
 use std::ffi::OsString;
 use std::process::ExitCode;
 
@@ -17,6 +17,7 @@ pub fn commands() -> impl Iterator<Item = NativeCommand> {
     [
         status::command(local_connection),
         top::top(),
+        ui::command(local_connection),
         limits::limit(),
         undo::undo_with_snapshots(archive::open, records::open),
         undo::history(archive::open),

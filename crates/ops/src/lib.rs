@@ -5,6 +5,7 @@
 //! |---|---|
 //! | `rusd status` | `status/` |
 //! | `rusd top` | `top/` |
+//! | `rusd ui` | `ui.rs` |
 //! | `rusd limit` | `limits/` |
 //! | `rusd history`, `rusd diff`, `rusd undo`, `rusd snapshot get` | `undo/` |
 //! | `rusd add`, `rusd replace` | `members/` |
@@ -16,4 +17,5 @@ pub mod members;
 pub mod status;
 pub mod to_etcd;
 pub mod top;
+pub mod ui;
 pub mod undo;

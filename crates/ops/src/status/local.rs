@@ -23,6 +23,15 @@ pub fn is_given(call: &Invocation, flags: &[&str]) -> bool {
     flags.iter().any(|flag| call.flags.is_set(flag) || is_exported(flag))
 }
 
+/// Connects through the member that `find` returns, unless endpoints are given.
+pub fn apply_by_default(call: &mut Invocation, find: fn() -> Option<LocalConnection>) {
+    if !is_given(call, &["endpoints", "discovery-srv"])
+        && let Some(connection) = find()
+    {
+        connection.apply(call);
+    }
+}
+
 impl LocalConnection {
     /// Sets the connection flags that the operator has left out.
     pub(crate) fn apply(&self, call: &mut Invocation) {

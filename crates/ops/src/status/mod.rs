@@ -63,11 +63,7 @@ static STATUS: Command = Command {
 /// `rusd status`. `find_local` is called if the arguments and the environment name no endpoints.
 pub fn command(find_local: fn() -> Option<LocalConnection>) -> NativeCommand {
     NativeCommand::new(&STATUS, move |mut call| {
-        if !local::is_given(&call, &["endpoints", "discovery-srv"])
-            && let Some(connection) = find_local()
-        {
-            connection.apply(&mut call);
-        }
+        local::apply_by_default(&mut call, find_local);
         Box::pin(status(call))
     })
 }
