@@ -340,9 +340,7 @@ fn load_or_create_key(path: &Path) -> Result<PrivateKey, CertsError> {
 
 /// Writes a key atomically, never replacing an existing one.
 fn write_key(path: &Path, text: &str) -> io::Result<()> {
-    let create = |path: &Path| {
-        rusd_sys::private_file().create_new(true).open(path)
-    };
+    let create = |path: &Path| rusd_sys::private_file().create_new(true).open(path);
     let new = path.with_extension(format!("key.{}", std::process::id()));
     // An interrupted run may have left this file, possibly as a hard link to a key in use, so
     // unlink it rather than overwrite it.
@@ -367,8 +365,7 @@ pub(super) fn write(path: &Path, text: &str, mode: u32) -> Result<(), CertsError
     // A leftover of an interrupted run would keep its mode.
     let _ = std::fs::remove_file(&new);
     let write = || {
-        let mut file =
-            rusd_sys::private_file().create_new(true).mode(mode).open(&new)?;
+        let mut file = rusd_sys::private_file().create_new(true).mode(mode).open(&new)?;
         file.write_all(text.as_bytes()).and_then(|()| file.sync_all())?;
         std::fs::rename(&new, path)
     };

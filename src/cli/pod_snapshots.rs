@@ -15,7 +15,6 @@ use rusd_ctl::utl::DataFiles;
 use rusd_ops::admin::Admin;
 use std::fs::{self, File};
 use std::io::{self, Write};
-use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::Duration;

@@ -88,7 +88,9 @@ impl Error {
 fn boot_kind(error: &BootError) -> ErrorKind {
     use BootError as E;
     match error {
-        E::Secure(_) | E::Tokens(_) | E::Backup(_) | E::Spans(_) => ErrorKind::Config,
+        E::Secure(_) | E::AuditLog(..) | E::Tokens(_) | E::Backup(_) | E::Spans(_) => {
+            ErrorKind::Config
+        }
         E::Port(_) | E::Listener(_) => ErrorKind::Listen,
         E::Storage(StorageError::Locked(_)) => ErrorKind::Locked,
         E::Storage(StorageError::NoThread { .. }) | E::Threads(_) | E::Signals(_) => {

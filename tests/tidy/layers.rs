@@ -243,7 +243,9 @@ fn files_are_created_private() {
     for (path, text) in PRODUCT.iter().flat_map(|root| crate::source::product(root)) {
         let code = text.split("#[test]").next().unwrap_or_default();
         let is_open = code.split(';').any(|statement| {
-            ["File::create", ".create(true)", ".create_new(true)"].iter().any(|it| statement.contains(it))
+            ["File::create", ".create(true)", ".create_new(true)"]
+                .iter()
+                .any(|it| statement.contains(it))
                 && !statement.contains("private_file()")
         });
         assert!(

@@ -14,7 +14,7 @@ use rusd_storage::engine::{free_bytes, sync_directory};
 use rusd_storage::transfer::PinnedState;
 use std::fs::{self, File};
 use std::io::{self, Write};
-use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 use tokio::runtime::Handle;
@@ -173,7 +173,8 @@ impl BackupDir {
         let revision = moment.revision();
         let export = Export::measure(moment, &|| true)?;
         self.check_free_space(export.bytes())?;
-        let file = rusd_sys::private_file().truncate(true)
+        let file = rusd_sys::private_file()
+            .truncate(true)
             .open(partial)
             .map_err(failed("create", partial))?;
         let (sender, blocks) = mpsc::channel(QUEUED_BLOCKS);

@@ -10,9 +10,7 @@ use rusd_snapshot::contents::ContentsError;
 use rusd_snapshot::export::{Export, ExportError};
 use rusd_storage::raft::{self, OpenedStore};
 use rusd_storage::{LogPosition, StorageError};
-use std::fs::File;
 use std::io::{BufWriter, Write};
-use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
 /// Why an inspection failed.

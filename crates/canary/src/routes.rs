@@ -125,7 +125,8 @@ enum SaveError {
 async fn save(canary: &Canary, body: &mut BodyReader, path: &Path) -> Result<(), SaveError> {
     // A disk that hangs must not hold the leader's log.
     let hung = |_| std::io::Error::from(std::io::ErrorKind::TimedOut);
-    let file = tokio::fs::OpenOptions::from(rusd_sys::private_file()).truncate(true).open(path).await?;
+    let file =
+        tokio::fs::OpenOptions::from(rusd_sys::private_file()).truncate(true).open(path).await?;
     let mut file = BufWriter::with_capacity(WRITE_BYTES, file);
     while let Some(chunk) = body.chunk().await? {
         if canary.inbox.is_closed() {

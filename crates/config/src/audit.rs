@@ -20,7 +20,8 @@ impl AuditConfig {
     pub(super) fn new(flags: &Flags) -> Result<Option<Self>, ConfigError> {
         let path = flags.text("rusd-audit-log");
         if path.is_empty() {
-            let mut others = ["rusd-audit-reads", "rusd-audit-writes", "rusd-audit-rotation"].into_iter();
+            let mut others =
+                ["rusd-audit-reads", "rusd-audit-writes", "rusd-audit-rotation"].into_iter();
             let unused = others.find(|flag| flags.is_set(flag) && !flags.text(flag).is_empty());
             return unused.map_or(Ok(None), |flag| Err(ConfigError::AuditLogMissing(flag)));
         }

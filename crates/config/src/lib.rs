@@ -295,13 +295,10 @@ impl Config {
                 .peer_address()
                 .filter(|_| flags.gate("SetMemberLocalAddr")),
             socket_reuse_port: flags.boolean("socket-reuse-port"),
-            initial_cluster_error: initial_members
-                .as_ref()
-                .err()
-                .map(|error| {
-                    let comma = name.contains(',').then(|| "remove the comma from --name".into());
-                    Diagnostic::with(error, comma.or_else(|| error.advice()))
-                }),
+            initial_cluster_error: initial_members.as_ref().err().map(|error| {
+                let comma = name.contains(',').then(|| "remove the comma from --name".into());
+                Diagnostic::with(error, comma.or_else(|| error.advice()))
+            }),
             initial_cluster: initial_members.unwrap_or_default(),
             initial_cluster_token: match &discovery {
                 Discovery::Registry(registry) => registry.token.clone(),

@@ -58,7 +58,9 @@ pub fn describe_renewal_problem(problem: &str) -> &'static str {
         "no_client_auth" => "the certificate lacks the key usage clientAuth",
         "host_missing" => "the certificate does not name an advertised host",
         "not_yet_valid" => "the certificate is not valid yet",
-        _ => "a member with the same CAs, revocation list and allowed names rejects the certificate",
+        _ => {
+            "a member with the same CAs, revocation list and allowed names rejects the certificate"
+        }
     }
 }
 

@@ -52,7 +52,8 @@ impl View {
     /// Prepares a diff; an empty value counts as absent. `None` is as in [`Self::show`].
     pub fn compare(self, key: &[u8], old: &[u8], new: &[u8]) -> Option<Comparison> {
         let [old_object, new_object] = [old, new].map(|value| self.decode(value));
-        let is_hidden = !self.secrets && (is_secret(key, old, &old_object) || is_secret(key, new, &new_object));
+        let is_hidden =
+            !self.secrets && (is_secret(key, old, &old_object) || is_secret(key, new, &new_object));
         let side =
             |value: &[u8], object: Result<Value, Error>, before: &Value, suffix: &str| match object
                 .and_then(|object| self.text(object, is_hidden, before))
@@ -114,13 +115,17 @@ fn add_implied(object: &mut Value) {
                 let labels = labels.as_object().filter(|labels| labels.len() <= MAX_IMPLIED);
                 labels.is_some_and(|labels| labels.values().all(Value::is_string))
             };
-            if let Some(labels) = object.pointer("/spec/template/metadata/labels").filter(is_plain).cloned() {
+            if let Some(labels) =
+                object.pointer("/spec/template/metadata/labels").filter(is_plain).cloned()
+            {
                 add(object.get_mut("metadata"), "labels", labels);
             }
         }
         ["apps/v1", "StatefulSet"] => {
             let claims = object.pointer_mut("/spec/volumeClaimTemplates");
-            for claim in claims.and_then(Value::as_array_mut).into_iter().flatten().take(MAX_IMPLIED) {
+            for claim in
+                claims.and_then(Value::as_array_mut).into_iter().flatten().take(MAX_IMPLIED)
+            {
                 add(Some(claim), "apiVersion", "v1".into());
                 add(Some(claim), "kind", "PersistentVolumeClaim".into());
             }

@@ -14,7 +14,7 @@ use hyper_util::rt::TokioIo;
 use rusd_client::http1::HttpError;
 use rusd_client::{EndpointConnector, User};
 use rusd_ctl::Invocation;
-use rusd_ctl::args::{Command, DEFAULT_COMMAND, Flag};
+use rusd_ctl::args::{Command, DEFAULT_COMMAND, Flag, FlagKind};
 use rusd_ctl::exit::{FAILED, Outcome, fail};
 use rusd_ctl::native::{NativeCommand, USAGE_ERROR};
 use rusd_ctl::print::{stderr_line, stdout};
@@ -64,7 +64,7 @@ static UI: Command = Command {
               Without endpoints it uses the member on this host. With authentication enabled, the UI\n\
               asks for a password unless --user is given.",
     examples: "rusd ui --endpoints=https://10.0.0.1:2379 --cacert=ca.crt --cert=root.crt --key=root.key",
-    flags: &[Flag::int("port", "0", "Port to listen on; by default a free one")],
+    flags: &[Flag::new("port", FlagKind::Int, "0", "Port to listen on; by default a free one")],
     ..DEFAULT_COMMAND
 };
 
@@ -115,10 +115,12 @@ async fn respond(State(proxy): State<Arc<Proxy>>, request: Request) -> Response 
     // As numbers they are compared in constant time.
     let is_own = |token| u128::from_str_radix(token, 16) == Ok(proxy.path_token);
     let Some((_, path)) = parts.filter(|(token, _)| is_own(*token)) else {
-        return (StatusCode::FORBIDDEN, "Open the URL that `rusd ui` has printed.\n").into_response();
+        return (StatusCode::FORBIDDEN, "Open the URL that `rusd ui` has printed.\n")
+            .into_response();
     };
     if head.headers.get(header::ORIGIN).is_some_and(|origin| {
-        origin.as_bytes().strip_prefix(b"http://") != head.headers.get(header::HOST).map(HeaderValue::as_bytes)
+        origin.as_bytes().strip_prefix(b"http://")
+            != head.headers.get(header::HOST).map(HeaderValue::as_bytes)
     }) {
         return (StatusCode::FORBIDDEN, "This origin is not allowed.\n").into_response();
     }
@@ -135,7 +137,9 @@ async fn respond(State(proxy): State<Arc<Proxy>>, request: Request) -> Response 
             token => proxy.send(&head.method, path, body, token).await,
         }
     };
-    forward.await.unwrap_or_else(|error| (StatusCode::BAD_GATEWAY, error.to_string()).into_response())
+    forward
+        .await
+        .unwrap_or_else(|error| (StatusCode::BAD_GATEWAY, error.to_string()).into_response())
 }
 
 fn is_read_only(method: &Method, path: &str) -> bool {
@@ -146,7 +150,8 @@ fn is_read_only(method: &Method, path: &str) -> bool {
     match *method {
         Method::GET => ["/ui", "/metrics", "/rusd/revisions"].contains(&path) || is_in("/ui/"),
         Method::POST => {
-            is_in("/ui/api/") || path.strip_prefix("/v3/").is_some_and(|it| READ_ROUTES.contains(&it))
+            is_in("/ui/api/")
+                || path.strip_prefix("/v3/").is_some_and(|it| READ_ROUTES.contains(&it))
         }
         _ => false,
     }
@@ -179,7 +184,8 @@ impl Proxy {
         match &self.settings.user {
             User::Password(name, password) if *token == rejected => {
                 let login = json!({"name": name, "password": password}).to_string().into();
-                let response = self.send(&Method::POST, "/v3/auth/authenticate", login, None).await?;
+                let response =
+                    self.send(&Method::POST, "/v3/auth/authenticate", login, None).await?;
                 let reply: Value = serde_json::from_slice(&read(response.into_body()).await?)?;
                 if let Some(error) = reply["message"].as_str()
                     && !error.ends_with("authentication is not enabled")
@@ -212,7 +218,13 @@ impl Proxy {
     }
 
     /// Sends a request to the first endpoint that responds.
-    async fn send(&self, method: &Method, path: &str, body: Bytes, token: Option<&HeaderValue>) -> io::Result<Response> {
+    async fn send(
+        &self,
+        method: &Method,
+        path: &str,
+        body: Bytes,
+        token: Option<&HeaderValue>,
+    ) -> io::Result<Response> {
         let endpoints = &self.settings.endpoints;
         let first = self.endpoint.load(Ordering::Relaxed);
         let mut failure = io::Error::other("no endpoints");

@@ -13,7 +13,7 @@ use std::sync::Arc;
 use tonic::{Code, Status};
 
 /// Returns an error's code and message; `None` if the error's own message is used.
-fn entry(error: &Error) -> Option<(Code, &'static str)> {
+pub(crate) fn entry(error: &Error) -> Option<(Code, &'static str)> {
     Some(match error {
         Error::Rejected(rejection) => rejected(rejection),
         Error::NoLeader => (Code::Unavailable, "etcdserver: no leader"),

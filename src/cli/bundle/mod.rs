@@ -350,7 +350,8 @@ impl BundleDirectory {
         let settings = self.with_shared(&self.members[name]);
         let on_host = ["ETCD_CONFIG_FILE", "ETCD_LOG_OUTPUTS", "ETCD_ENABLE_LOG_ROTATION"];
         let variables = settings.variables().filter(|(name, _)| !on_host.contains(name));
-        let variables: Vec<_> = variables.map(|(name, value)| (name.into(), value.into())).collect();
+        let variables: Vec<_> =
+            variables.map(|(name, value)| (name.into(), value.into())).collect();
         // `read_settings` has reported a value that does not parse.
         let flags = Flags::read(&[], &variables).ok()?;
         let config = match Config::new(&flags) {

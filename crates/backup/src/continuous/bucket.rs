@@ -106,7 +106,9 @@ impl Bucket {
             std::fs::read_dir(directory).map_err(ArchiveError::file("open", directory))?;
         }
         // The crate's files get the default mode, so their timeline's directory protects them.
-        if let (Some(directory), Some((timeline, _)), "upload") = (&self.directory, name.split_once('/'), action) {
+        if let (Some(directory), Some((timeline, _)), "upload") =
+            (&self.directory, name.split_once('/'), action)
+        {
             let timeline = directory.join(timeline);
             if !timeline.exists() {
                 rusd_sys::private_directory(&timeline)

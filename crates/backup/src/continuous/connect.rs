@@ -16,6 +16,7 @@ use rusd_config::{StoreAccess, StoreUrl};
 use rusd_transport::Dialer;
 use rusd_transport::tls::{Connector, Settings};
 use std::collections::BTreeMap;
+use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -190,7 +191,8 @@ fn validate(variables: &Variables, provider: &Provider, bucket: &str) -> Result<
                 .parse()
                 .is_ok_and(|uri: ::http::Uri| matches!(uri.scheme_str(), Some("http" | "https")))
     };
-    let has_user = |text: &str| url::Url::parse(text).is_ok_and(|url| url.authority().contains('@'));
+    let has_user =
+        |text: &str| url::Url::parse(text).is_ok_and(|url| url.authority().contains('@'));
     let has_endpoint = provider.endpoints.iter().any(|name| variables.contains_key(*name));
     for (name, value) in variables {
         let is_header = HEADER_VARIABLES.contains(&&name[..]);
@@ -278,7 +280,11 @@ struct UnusedLine {
 }
 
 /// Warns of unused lines. Fails if signed requests might go to the wrong server.
-fn report_unused(path: &Path, lines: &[UnusedLine], has_endpoint: bool) -> Result<(), ArchiveError> {
+fn report_unused(
+    path: &Path,
+    lines: &[UnusedLine],
+    has_endpoint: bool,
+) -> Result<(), ArchiveError> {
     let path = path.display();
     if let Some(line) = lines.iter().find(|line| line.may_be_endpoint && !has_endpoint) {
         return Err(ArchiveError::Settings(format!(
@@ -292,7 +298,12 @@ fn report_unused(path: &Path, lines: &[UnusedLine], has_endpoint: bool) -> Resul
     let numbers: Vec<_> = lines.iter().map(|line| format!("line {}", line.number)).collect();
     let warning = format!("ignoring {} of {path}: unknown or repeated name", numbers.join(", "));
     if std::mem::replace(&mut *LAST.lock(), warning.clone()) != warning && !lines.is_empty() {
-        tracing::warn!("{warning}");
+        // Most commands have no log.
+        if tracing::dispatcher::has_been_set() {
+            tracing::warn!("{warning}");
+        } else {
+            let _ = writeln!(std::io::stderr(), "Warning: {warning}");
+        }
     }
     Ok(())
 }
@@ -333,7 +344,9 @@ fn parse(text: &str, profile: &str) -> Result<(Variables, Vec<UnusedLine>), usiz
                 variables.insert(name.into(), value.into());
             } else if !value.is_empty() {
                 let may_be_endpoint = name.contains("ENDPOINT")
-                    || value.starts_with("http") && value.contains("://") && !name.ends_with("_PROXY");
+                    || value.starts_with("http")
+                        && value.contains("://")
+                        && !name.ends_with("_PROXY");
                 unused.push(UnusedLine { number, may_be_endpoint });
             }
         }

@@ -89,7 +89,10 @@ pub fn read_text(path: &Path) -> Result<String, ArchiveError> {
     std::fs::File::open(path)
         .and_then(|file| file.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes))
         .and_then(|read| {
- (read as u64 <= FILE_BYTES_MAX).then_some(()).ok_or(std::io::ErrorKind::FileTooLarge.into()) })
+            (read as u64 <= FILE_BYTES_MAX)
+                .then_some(())
+                .ok_or(std::io::ErrorKind::FileTooLarge.into())
+        })
         .map_err(ArchiveError::file("read", path))?;
     let utf16 = |rest: &[u8], decode: fn([u8; 2]) -> u16| {
         String::from_utf16_lossy(

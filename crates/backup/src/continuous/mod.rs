@@ -53,8 +53,6 @@ use names::Object;
 use readahead::Readahead;
 use rusd_config::StoreAccess;
 use rusd_storage::engine::free_bytes;
-use std::fs::DirBuilder;
-use std::os::unix::fs::DirBuilderExt;
 use std::path::Path;
 use std::sync::Arc;
 use tokio_util::sync::CancellationToken;

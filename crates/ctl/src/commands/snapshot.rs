@@ -9,10 +9,9 @@ use crate::settings::Settings;
 use crate::{EtcdQuota, Invocation};
 use rusd_gocompat::{format_duration, format_size};
 use std::ffi::OsString;
-use std::fs::{File, OpenOptions};
+use std::fs::File;
 use std::io::{self, Write};
 use std::os::unix::ffi::OsStringExt;
-use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 use tokio::time::Instant;
 

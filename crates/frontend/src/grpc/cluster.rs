@@ -16,7 +16,11 @@ impl Api {
         Ok(self.access.actor(credentials, self.access.principal(credentials).await?))
     }
 
-    async fn change_member(&self, change: Change, credentials: &Credentials) -> Result<Vec<pb::Member>, Status> {
+    async fn change_member(
+        &self,
+        change: Change,
+        credentials: &Credentials,
+    ) -> Result<Vec<pb::Member>, Status> {
         let command = Command::ChangeMember(ChangeMember { change: Some(change.clone()) });
         credentials.audit(|call| call.proposing(&command, &self.server.state));
         let actor = self.administrator(credentials).await?;
@@ -70,7 +74,8 @@ impl Cluster for Api {
         request: Request<pb::MemberUpdateRequest>,
     ) -> Result<Response<pb::MemberUpdateResponse>, Status> {
         let (credentials, request) = unpack(request);
-        let record = MemberRecord { id: request.id, peer_urls: request.peer_ur_ls, ..Default::default() };
+        let record =
+            MemberRecord { id: request.id, peer_urls: request.peer_ur_ls, ..Default::default() };
         let members = self.change_member(Change::Update(record), &credentials).await?;
         Ok(Response::new(pb::MemberUpdateResponse { header: self.header_exactly(0), members }))
     }

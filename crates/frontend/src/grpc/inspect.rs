@@ -29,8 +29,7 @@ impl Inspect for Api {
         let (credentials, pb::PrefixesRequest { prefix }) = unpack(request);
         // Require read permission for the whole prefix, so that counts of hidden keys do not leak.
         let (key, end) = prefix_range(&prefix);
-        let permit =
-            self.access.read_keys(&credentials, &[(&key, &end)]).await?;
+        let permit = self.access.read_keys(&credentials, &[(&key, &end)]).await?;
         let (server, hub) = (self.server.clone(), self.hub.clone());
         let stats =
             blocking_read(&self.budgets, move || Ok(prefix_stats::collect(&server, &hub, &prefix)))

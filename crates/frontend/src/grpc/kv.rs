@@ -63,10 +63,7 @@ impl Kv for Api {
         let range = Range::try_from(request)?;
         range_stream::check(&range)?;
         self.read_barrier(serializable, range.revision).await?;
-        let permit = self
-            .access
-            .read_keys(&credentials, &[(&range.key, &range.range_end)])
-            .await?;
+        let permit = self.access.read_keys(&credentials, &[(&range.key, &range.range_end)]).await?;
         self.server.measures.keys.ranges.inc();
         let chunks = range_stream::chunks(self.clone(), range, permit);
         Ok(Response::new(if step.is_some() {
@@ -262,8 +259,7 @@ impl Api {
         credentials: &Credentials,
         allow_chunked: bool,
     ) -> Result<RangeOutput, Status> {
-        let permit =
-            self.access.read_keys(credentials, &[(&range.key, &range.range_end)]).await?;
+        let permit = self.access.read_keys(credentials, &[(&range.key, &range.range_end)]).await?;
         self.server.measures.keys.ranges.inc();
         let store = self.server.state.store();
         if !store.should_read_inline(&range) {

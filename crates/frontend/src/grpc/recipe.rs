@@ -7,7 +7,7 @@ use rusd_server::Error;
 use rusd_server::access::Credentials;
 use rusd_server::requests::propose::PendingProposal;
 use rusd_storage::KeyValue;
-use rusd_storage::apply::{read_txn};
+use rusd_storage::apply::read_txn;
 use rusd_storage::command::{
     Compare, DeleteRange, Operation, Put, Range, Response as Applied, SortOrder, SortTarget, Txn,
     compare, operation, proposal,

@@ -81,8 +81,7 @@ pub async fn begin(
     api.read_barrier(true, 0).await?;
     // Require read permission for the whole prefix.
     let (key, range_end) = prefix_range(&request.prefix);
-    let permit =
-        api.access.read_keys(credentials, &[(&key, &range_end)]).await?;
+    let permit = api.access.read_keys(credentials, &[(&key, &range_end)]).await?;
     let search_permit = Arc::clone(&api.budgets.searches)
         .try_acquire_owned()
         .map_err(|_| Status::resource_exhausted("etcdserver: too many requests"))?;

@@ -2,9 +2,8 @@
 //! paths, check the host whitelist, and reject gateway requests that rely on a certificate's common
 //! name. Then requests of foreign pages are rejected.
 
-use super::{origin, plain_text};
-use rusd_server::audit::AuditLog;
 use super::serve::ConnInfo;
+use super::{origin, plain_text};
 use axum::extract::Request;
 use axum::response::Response;
 use http::uri::PathAndQuery;
@@ -12,6 +11,7 @@ use http::{HeaderValue, StatusCode, Uri, header};
 use rusd_config::UiAccess;
 use rusd_gocompat::quote;
 use rusd_server::Server;
+use rusd_server::audit::AuditLog;
 use std::sync::Arc;
 
 /// Path prefix of the JSON gateway.

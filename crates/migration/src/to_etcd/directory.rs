@@ -20,9 +20,9 @@ use rusd_identity as identity;
 use rusd_snapshot::contents;
 use rusd_storage::engine::{free_bytes, sync_directory};
 use serde::{Deserialize, Serialize};
-use std::fs::{self, DirBuilder, File, Metadata, TryLockError};
+use std::fs::{self, File, Metadata, TryLockError};
 use std::io::{self, ErrorKind, Write};
-use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt, lchown};
+use std::os::unix::fs::{MetadataExt, lchown};
 use std::path::{Path, PathBuf};
 
 const STAGING: &str = "member.to-etcd";

@@ -234,8 +234,10 @@ impl DiffPrinter<'_> {
             self.detail.describe(key, old, new)
         };
         if self.is_json() {
-            let (was, is) =
-                (was.as_ref().map(|was| self.side(was, is_hidden)), is.as_ref().map(|is| self.side(is, is_hidden)));
+            let (was, is) = (
+                was.as_ref().map(|was| self.side(was, is_hidden)),
+                is.as_ref().map(|is| self.side(is, is_hidden)),
+            );
             return text.add(json::text(&PairJson { key, change, was, is, difference }));
         }
         let mut parts = vec![format!("{change} {}", quote(key))];

@@ -269,8 +269,12 @@ impl HistoryPrinter {
                 lease: kv.lease,
                 bytes: kv.value.len(),
                 value: if is_hidden { &[] } else { &kv.value },
- is_hidden,
- difference: if is_hidden { self.detail.describe(&kv.key, was, &kv.value) } else { self.detail.difference(was, &kv.value) },
+                is_hidden,
+                difference: if is_hidden {
+                    self.detail.describe(&kv.key, was, &kv.value)
+                } else {
+                    self.detail.difference(was, &kv.value)
+                },
             });
             let change = if kv.is_some() { "put" } else { "delete" };
             json::text(&ChangeJson { revision, when, change, is_first_known: self.is_gap, put })

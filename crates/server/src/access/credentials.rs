@@ -52,7 +52,8 @@ impl Credentials {
 
     fn from_parts(metadata: &MetadataMap, extensions: &http::Extensions) -> Self {
         let token = TOKEN_KEYS.iter().find_map(|key| metadata.get(*key)).cloned();
-        let name = extensions.get::<CertificateName>()
+        let name = extensions
+            .get::<CertificateName>()
             .filter(|_| token.is_none() && !metadata.contains_key(GATEWAY_KEY))
             .map(|CertificateName(name)| name.clone());
         Self { token, name, audit: extensions.get().cloned() }

@@ -7,7 +7,6 @@
 
 use crate::requests::principal::Principal;
 use aws_lc_rs::hmac;
-use rusd_storage::auth::AuthView;
 use aws_lc_rs::rand::SystemRandom;
 use aws_lc_rs::signature::{
     self, EcdsaKeyPair, EcdsaSigningAlgorithm, Ed25519KeyPair, KeyPair, RsaEncoding, RsaKeyPair,
@@ -17,6 +16,7 @@ use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use parking_lot::Mutex;
 use rusd_config::text::os_error_text;
+use rusd_storage::auth::AuthView;
 use rusd_transport::tls::{Curve, Hash, Key, Scheme, ShortRsaKey, pem};
 use serde_json::{Value, json};
 use std::collections::HashMap;
@@ -198,7 +198,12 @@ impl Jwt {
     }
 
     /// Like [`Self::sign`], for a token that ends with the password that has this hash.
-    pub(super) fn sign_for(&self, user: &str, auth_revision: u64, password_hash: Option<&[u8]>) -> Option<String> {
+    pub(super) fn sign_for(
+        &self,
+        user: &str,
+        auth_revision: u64,
+        password_hash: Option<&[u8]>,
+    ) -> Option<String> {
         let expires = now().saturating_add(self.ttl.as_secs());
         let header = json!({"alg": self.method.name, "typ": "JWT"});
         let mut claims = json!({"exp": expires, "revision": auth_revision, "username": user});

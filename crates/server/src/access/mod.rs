@@ -26,8 +26,8 @@ use crate::requests::read::ReadIndex;
 use passwords::Passwords;
 use rusd_config::Config;
 use rusd_storage::apply::{State, may_read_txn, ranges};
-use rusd_storage::command::{Txn, proposal::Command};
 use rusd_storage::auth::Permissions;
+use rusd_storage::command::{Txn, proposal::Command};
 use rusd_storage::{AuthRejection, Rejection};
 use std::sync::Arc;
 
@@ -131,12 +131,18 @@ impl Access {
     ///
     /// # Errors
     /// What applying the command would return to this caller.
-    pub async fn write(&self, credentials: &Credentials, command: &Command) -> Result<Principal, Error> {
+    pub async fn write(
+        &self,
+        credentials: &Credentials,
+        command: &Command,
+    ) -> Result<Principal, Error> {
         credentials.audit(|call| call.proposing(command, &self.state));
         let mut is_current = false;
         loop {
             let principal = self.principal(credentials).await?;
-            let Some(denial) = self.state.denial(principal.name(), principal.auth_revision(), command) else {
+            let Some(denial) =
+                self.state.denial(principal.name(), principal.auth_revision(), command)
+            else {
                 return Ok(principal);
             };
             if self.is_canary {
@@ -158,7 +164,11 @@ impl Access {
     ///
     /// # Errors
     /// The caller is unauthenticated or lacks the permission.
-    pub async fn read_keys(&self, credentials: &Credentials, ranges: &[(&[u8], &[u8])]) -> Result<Permit, Error> {
+    pub async fn read_keys(
+        &self,
+        credentials: &Credentials,
+        ranges: &[(&[u8], &[u8])],
+    ) -> Result<Permit, Error> {
         credentials.audit(|call| {
             for (key, end) in ranges {
                 call.read(key, end);
@@ -230,7 +240,11 @@ impl Access {
         checked(credentials, principal.and_then(|principal| self.check_leases(&principal, allowed)))
     }
 
-    fn check_leases(&self, principal: &Principal, allowed: impl Fn(&Permissions) -> bool) -> Result<Permit, Error> {
+    fn check_leases(
+        &self,
+        principal: &Principal,
+        allowed: impl Fn(&Permissions) -> bool,
+    ) -> Result<Permit, Error> {
         if !self.state.is_auth_enabled() {
             return Ok(Permit { revision: None });
         }

@@ -36,8 +36,13 @@ pub(super) fn describe(command: &Command) -> Option<(&'static str, String)> {
         Command::UserAdd(add) => ("added a user", user(&add.name)),
         Command::UserDelete(delete) => ("deleted a user", user(&delete.name)),
         Command::UserChangePassword(change) => ("changed a password of a user", user(&change.name)),
-        Command::UserGrantRole(grant) => ("granted a role to a user", format!("{}, {}", role(&grant.role), user(&grant.user))),
-        Command::UserRevokeRole(revoke) => ("revoked a role from a user", format!("{}, {}", role(&revoke.role), user(&revoke.user))),
+        Command::UserGrantRole(grant) => {
+            ("granted a role to a user", format!("{}, {}", role(&grant.role), user(&grant.user)))
+        }
+        Command::UserRevokeRole(revoke) => (
+            "revoked a role from a user",
+            format!("{}, {}", role(&revoke.role), user(&revoke.user)),
+        ),
         Command::RoleAdd(add) => ("created a role", role(&add.name)),
         Command::RoleDelete(delete) => ("deleted a role", role(&delete.name)),
         Command::RoleGrantPermission(grant) | Command::RoleAddPermission(grant) => {

@@ -45,7 +45,14 @@ struct Entry {
 }
 
 impl KeyList {
-    pub fn add(&mut self, config: &AuditConfig, op: Operation, key: &[u8], end: &[u8], deleted: Option<i64>) {
+    pub fn add(
+        &mut self,
+        config: &AuditConfig,
+        op: Operation,
+        key: &[u8],
+        end: &[u8],
+        deleted: Option<i64>,
+    ) {
         let prefixes = if op == Operation::Read { &config.reads } else { &config.writes };
         let is_selected = prefixes.iter().any(|prefix| overlaps(prefix.as_bytes(), key, end));
         if !is_selected && self.keys.len() >= MAX_UNSELECTED_KEYS {
@@ -64,7 +71,12 @@ impl KeyList {
     }
 
     /// Adds what a command has done or, without a response, all that it may do.
-    pub fn add_command(&mut self, config: &AuditConfig, command: &Command, response: Option<&Response>) {
+    pub fn add_command(
+        &mut self,
+        config: &AuditConfig,
+        command: &Command,
+        response: Option<&Response>,
+    ) {
         match command {
             Command::Put(put) => self.add_put(config, put),
             Command::DeleteRange(delete) => self.add_delete(config, delete, response),
@@ -86,7 +98,12 @@ impl KeyList {
         self.add(config, Operation::Put, &put.key, &[], None);
     }
 
-    fn add_delete(&mut self, config: &AuditConfig, delete: &DeleteRange, response: Option<&Response>) {
+    fn add_delete(
+        &mut self,
+        config: &AuditConfig,
+        delete: &DeleteRange,
+        response: Option<&Response>,
+    ) {
         if delete.prev_kv {
             self.add(config, Operation::Read, &delete.key, &delete.range_end, None);
         }
@@ -110,7 +127,9 @@ impl KeyList {
         for (index, operation) in success.chain(failure).enumerate() {
             let response = responses.get(index);
             match &operation.operation {
-                Some(Op::Range(range)) => self.add(config, Operation::Read, &range.key, &range.range_end, None),
+                Some(Op::Range(range)) => {
+                    self.add(config, Operation::Read, &range.key, &range.range_end, None)
+                }
                 Some(Op::Put(put)) => self.add_put(config, put),
                 Some(Op::DeleteRange(delete)) => self.add_delete(config, delete, response),
                 Some(Op::Txn(nested)) => self.add_txn(config, &nested.0, response),

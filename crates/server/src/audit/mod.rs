@@ -200,7 +200,8 @@ impl AuditedCall {
         facts.is_denied = error.is_some();
         if facts.is_answered {
             drop(facts);
-            self.finish(error.map(|error| Status::permission_denied(crate::status::message(error))).as_ref());
+            let message = |error| crate::status::entry(error).map_or("", |(_, message)| message);
+            self.finish(error.map(|error| Status::permission_denied(message(error))).as_ref());
         }
     }
 
@@ -252,7 +253,9 @@ impl AuditedCall {
         let result = match error.map(Status::code) {
             None => "ok",
             Some(_) if is_denied => "denied",
-            Some(Code::Cancelled | Code::DeadlineExceeded | Code::Unavailable | Code::Unknown) => "unknown",
+            Some(Code::Cancelled | Code::DeadlineExceeded | Code::Unavailable | Code::Unknown) => {
+                "unknown"
+            }
             Some(_) => "failed",
         };
         let time = jiff::Timestamp::now();

@@ -81,7 +81,8 @@ impl Certificates {
                 _ => (&config.advertise_client_urls, None),
             };
             let secure = advertised.iter().filter(|url| url.starts_with("https:"));
-            let hosts: Vec<_> = secure.filter_map(|url| Some(urls::host_and_port(url)?.0)).collect();
+            let hosts: Vec<_> =
+                secure.filter_map(|url| Some(urls::host_and_port(url)?.0)).collect();
             Some((*side, acceptor.renewal_problem(&hosts, dialing)?))
         });
         problems.collect()

@@ -129,7 +129,12 @@ impl Members {
     }
 
     /// Like [`Self::add`], in the name of a client.
-    pub async fn add_as(&self, peer_urls: &[String], learner: bool, actor: &Principal) -> Result<(MemberRecord, Vec<MemberRecord>), Error> {
+    pub async fn add_as(
+        &self,
+        peer_urls: &[String],
+        learner: bool,
+        actor: &Principal,
+    ) -> Result<(MemberRecord, Vec<MemberRecord>), Error> {
         let peer_urls = parse(peer_urls)?;
         self.check_strict(|view| view.may_add(learner))?;
         let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs();
@@ -197,7 +202,11 @@ impl Members {
     }
 
     /// Removes, updates or promotes a member in the name of `actor`.
-    pub async fn change(&self, mut change: Change, actor: &Principal) -> Result<Vec<MemberRecord>, Error> {
+    pub async fn change(
+        &self,
+        mut change: Change,
+        actor: &Principal,
+    ) -> Result<Vec<MemberRecord>, Error> {
         match &mut change {
             Change::Remove(id) => self.check_strict(|view| view.may_remove(*id, self.me))?,
             Change::Update(record) => record.peer_urls = parse(&record.peer_urls)?,

@@ -249,7 +249,11 @@ impl Proposer {
         self.prepare_as(command, &Principal::member())
     }
 
-    pub(crate) fn prepare_as(&self, command: proposal::Command, actor: &Principal) -> Result<(Waiter, EncodedProposal), Error> {
+    pub(crate) fn prepare_as(
+        &self,
+        command: proposal::Command,
+        actor: &Principal,
+    ) -> Result<(Waiter, EncodedProposal), Error> {
         let (waiter, proposal, _) = self.0.build_proposal(command, actor)?;
         Ok((waiter, EncodedProposal::of(&proposal, EntryPayloadKind::Members)?))
     }

@@ -35,7 +35,12 @@ impl<T> Reloading<T> {
     ) -> Result<Self, TlsError> {
         let identities = stamps(&paths);
         let content = Arc::new(read(&paths)?);
-        Ok(Self { paths, read: Box::new(read), is_stale: false.into(), cached: RwLock::new((identities, content)) })
+        Ok(Self {
+            paths,
+            read: Box::new(read),
+            is_stale: false.into(),
+            cached: RwLock::new((identities, content)),
+        })
     }
 
     /// Reads the files for the first time. If that fails, `fallback` is used until they can be
@@ -50,7 +55,12 @@ impl<T> Reloading<T> {
             tracing::warn!(%error, "this file can't be used yet");
             fallback
         });
-        Self { paths, read: Box::new(read), is_stale: false.into(), cached: RwLock::new((identities, Arc::new(content))) }
+        Self {
+            paths,
+            read: Box::new(read),
+            is_stale: false.into(),
+            cached: RwLock::new((identities, Arc::new(content))),
+        }
     }
 
     /// The paths of the files.

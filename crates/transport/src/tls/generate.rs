@@ -7,7 +7,7 @@ use rcgen::{
     KeyPair, KeyUsagePurpose, PKCS_ECDSA_P521_SHA512,
 };
 use std::io::{self, Write};
-use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
+use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 use time::{Duration, OffsetDateTime};
 
@@ -67,11 +67,7 @@ fn write(path: &Path, text: &str, mode: u32) -> Result<(), GenerateError> {
         if let Some(directory) = path.parent() {
             rusd_sys::private_directory(directory)?;
         }
-        rusd_sys::private_file()
-            .truncate(true)
-            .mode(mode)
-            .open(path)?
-            .write_all(text.as_bytes())
+        rusd_sys::private_file().truncate(true).mode(mode).open(path)?.write_all(text.as_bytes())
     };
     write().map_err(|error| GenerateError::Write { path: path.to_owned(), error })
 }

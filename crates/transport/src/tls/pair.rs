@@ -75,7 +75,11 @@ impl CertResolver {
     ///
     /// # Errors
     /// They hold no usable pair.
-    pub fn new(files: &PairFiles, provider: &Arc<CryptoProvider>, is_server: bool) -> Result<Self, TlsError> {
+    pub fn new(
+        files: &PairFiles,
+        provider: &Arc<CryptoProvider>,
+        is_server: bool,
+    ) -> Result<Self, TlsError> {
         let provider = provider.clone();
         let read = move |paths: &[PathBuf]| read(paths, &provider);
         let files = Reloading::new(vec![files.certificate.clone(), files.key.clone()], read)?;
@@ -88,7 +92,8 @@ impl CertResolver {
         let loaded = self.files.get();
         let mut last = self.last_presented.lock();
         let is_fit = |leaf: &Certificate| leaf.has_usage(self.is_server);
-        let works = |leaf| is_fit(leaf) && leaf.is_valid_at(UnixTime::now().as_secs().cast_signed());
+        let works =
+            |leaf| is_fit(leaf) && leaf.is_valid_at(UnixTime::now().as_secs().cast_signed());
         if loaded.leaf.as_ref().is_none_or(is_fit) || !last.leaf.as_ref().is_some_and(works) {
             *last = loaded;
         }

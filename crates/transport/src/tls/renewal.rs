@@ -19,9 +19,9 @@ impl Acceptor {
         if self.verifier.as_deref().into_iter().chain(verifier).any(Verifier::is_stale) {
             return Some("unreadable");
         }
-        self.presented.problem(hosts, verifier).or_else(|| {
-            peer?.presented.as_ref()?.problem(&[], Some(self.verifier.as_deref()?))
-        })
+        self.presented
+            .problem(hosts, verifier)
+            .or_else(|| peer?.presented.as_ref()?.problem(&[], Some(self.verifier.as_deref()?)))
     }
 }
 

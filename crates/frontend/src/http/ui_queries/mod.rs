@@ -19,12 +19,11 @@ mod objects;
 
 use super::drain_body;
 use super::gateway::unary_error;
+use super::serve::ConnInfo;
 use crate::grpc::{Api, prefix_end};
 use axum::extract::{Path, Request, State};
 use axum::response::{IntoResponse, Response};
 use axum::routing::post;
-use super::serve::ConnInfo;
-use rusd_server::audit::AuditedCall;
 use axum::{Extension, Json, Router};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -32,6 +31,7 @@ use bytes::Bytes;
 use http::header;
 use rusd_server::Error;
 use rusd_server::access::Credentials;
+use rusd_server::audit::AuditedCall;
 use rusd_storage::Rejection;
 use rusd_storage::mvcc::Store;
 use serde::de::DeserializeOwned;
@@ -71,7 +71,8 @@ async fn respond(
     Extension(conn): Extension<ConnInfo>,
     request: Request,
 ) -> Response {
-    let audit = queries.api.access.audit().map(|log| log.begin(&format!("UI/{name}"), &conn.remote));
+    let audit =
+        queries.api.access.audit().map(|log| log.begin(&format!("UI/{name}"), &conn.remote));
     let user = credentials(&request, audit);
     let query = timeout(QUERY_TIMEOUT, queries.run(&name, user.clone(), request));
     let result = match conn.disconnected.run_until_cancelled(query).await {

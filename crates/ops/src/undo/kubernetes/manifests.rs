@@ -6,9 +6,9 @@ use super::object::{ACCOUNT_UID, Object, items, string};
 use super::plan::{Action, Plan};
 use rusd_ctl::exit::{FAILED, Outcome, fail};
 use serde_json::Value;
-use std::fs::{OpenOptions, Permissions};
+use std::fs::Permissions;
 use std::io::{self, Write};
-use std::os::unix::fs::{OpenOptionsExt, PermissionsExt};
+use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 
 const SERVER_METADATA: &[&str] = &[
