@@ -86,10 +86,11 @@ fix: ## format, and apply what clippy can fix
 	$(CARGO) fmt --all
 	$(CARGO) clippy --workspace --all-targets --fix --allow-dirty --allow-staged
 
-tools: ## the real etcd tools, built into tools/bin, MinIO and Azurite
+tools: ## the real etcd tools, built into tools/bin, MinIO, Azurite and etcd3gw
 	tools/build.sh etcdctl etcd etcdutl bbolt grpcurl gorules
 	-tools/minio.sh
 	-tools/azurite.sh
+	-tools/etcd3gw.sh
 
 single-node: # smoke test of a single member on the default ports
 	tools/build.sh etcdctl

@@ -8,7 +8,7 @@ import { setTimeout as wait } from "node:timers/promises";
 import { promisify } from "node:util";
 import { serve } from "./serve.js";
 
-const BINARY = process.env.RUSD_BIN ?? new URL("../../target/debug/rusd", import.meta.url).pathname;
+export const BINARY = process.env.RUSD_BIN ?? new URL("../../target/debug/rusd", import.meta.url).pathname;
 /** Each member takes the next three ports: client, peer and `serve.js`. */
 let port = Number(process.env.UI_PORT ?? 2900);
 /** Whether to test the UI files in the working tree instead of those embedded in the binary. */

@@ -7,7 +7,7 @@ func scenarios() []Scenario {
 	return append(kubernetes(),
 		incompressible(), idleMembers(), oneMember(), threeMembers(), idleConnections(),
 		emptyStart(), smallStore(), usualStore(), million(), space(), failover(3, 3), failover(5, 2),
-		watching(), leasing(), joining(), overTLS(), withUsers(), loggingIn(), backingUp(), converting(), atScale(),
+		watching(), leasing(), joining(), overTLS(), withUsers(), loggingIn(), backingUp(), auditing(), converting(), atScale(),
 	)
 }
 

@@ -1,8 +1,10 @@
 //! Log rotation (`--enable-log-rotation`) and unwritable log files.
 
+use crate::gateway::http_client::ask;
 use rusd_testkit::client::Client;
 use rusd_testkit::cluster::{Cluster, READY};
 use rusd_testkit::eventually;
+use std::os::fd::AsRawFd;
 use std::path::Path;
 
 fn names(directory: &Path) -> Vec<String> {
@@ -70,4 +72,27 @@ async fn a_full_log_disk_does_not_stop_the_member() {
     let client = Client::long_timeout(&cluster.members[0].client_url());
     eventually("it serves", || async { client.put("k", "v").await.ok() }).await;
     assert!(cluster.terminate(0).await.success());
+}
+
+#[tokio::test]
+async fn a_log_that_nobody_reads_loses_only_lines() {
+    let mut cluster = Cluster::prepare(1, &["--log-level=debug", "--host-whitelist=127.0.0.1,x"]);
+    let (reader, writer) = std::io::pipe().expect("a pipe");
+    let pipe = format!("/proc/{}/fd/{}", std::process::id(), writer.as_raw_fd());
+    cluster.members[0].flags.push(format!("--log-outputs=stderr,{pipe}"));
+    cluster.start(0);
+    cluster.wait_ready(0).await;
+    drop(writer);
+    let port = cluster.members[0].client_port;
+    // Each refusal logs the host.
+    for _ in 0..200 {
+        assert_eq!(ask("GET", "/").with("host", "h".repeat(8000)).send(port).await.status, 421);
+    }
+    Client::long_timeout(&cluster.members[0].client_url()).put("k", "v").await.expect("a put");
+    let metrics = ask("GET", "/metrics").with("host", "x").send(port).await.body;
+    let (_, dropped) = metrics.split_once("\nrusd_log_dropped_lines_total ").expect("a metric");
+    assert!(!dropped.starts_with('0'));
+    let log = std::thread::spawn(|| std::io::read_to_string(reader).expect("text"));
+    assert!(cluster.terminate(0).await.success());
+    assert!(log.join().expect("it reads").contains("dropped log lines"));
 }

@@ -7,6 +7,7 @@
 //! | `proxies` | the gateway and the gRPC proxy, while members fail and recover |
 //! | `doctor` | `rusd doctor`, before a start and against running members |
 //! | `shutdown` | SIGTERM and SIGINT with open streams; no errors logged in normal operation |
+//! | `restarts` | idle watches and periodic compaction over a restart |
 //! | `logs` | log rotation, and a full log disk |
 //! | `log_messages` | log lines about members, floods, certificates and a full quota |
 //! | `pings` | gRPC keepalive: idle clients and those that ping too often |
@@ -21,6 +22,7 @@ mod logs;
 mod pings;
 mod proxies;
 mod registry;
+mod restarts;
 mod shutdown;
 mod srv_discovery;
 mod startup;

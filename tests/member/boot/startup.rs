@@ -378,3 +378,27 @@ async fn a_complete_config_file_starts_a_member() {
     let copy = std::fs::read_to_string(place.path().join("copy.log")).expect("the second output");
     assert!(copy.contains(READY), "{copy}");
 }
+
+/// Units set huge limits as headroom.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_largest_value_of_each_limit_starts_a_member() {
+    let numbers = "max-request-bytes max-txn-ops quota-backend-bytes snapshot-count max-learners \
+        snapshot-catchup-entries compaction-batch-limit auth-token-ttl bcrypt-cost max-wals \
+        max-snapshots backend-batch-limit bootstrap-defrag-threshold-megabytes \
+        auto-compaction-retention";
+    let numbers = numbers.split(' ').map(|flag| format!("--{flag}={}", i64::MAX));
+    let durations = rusd::config::flags::all()
+        .filter(|flag| flag.kind == rusd::config::flags::FlagKind::Duration)
+        .filter(|flag| !flag.name.starts_with("rusd-"))
+        .map(|flag| format!("--{}=2000000h", flag.name));
+    let mut cluster = Cluster::prepare(1, &["--max-concurrent-streams=4294967295"]);
+    cluster.members[0].flags.extend(numbers.chain(durations));
+    cluster.start(0);
+    cluster.wait_ready(0).await;
+    let client = rusd_testkit::client::Client::long_timeout(&cluster.members[0].client_url());
+    client.put("k", vec![0; 2 << 20]).await.expect("a put");
+    let refusal = client.put("k", vec![0; 32 << 20]).await.expect_err("too large");
+    assert_eq!(refusal.message(), "etcdserver: request is too large");
+    let log = cluster.log(0);
+    assert!(log.contains("requests above 32 MiB") && !log.contains("panicked"), "{log}");
+}

@@ -19,7 +19,7 @@
 
 mod access;
 mod calls;
-mod http_client;
+pub mod http_client;
 mod large;
 mod malformed;
 mod random_permissions;
@@ -27,5 +27,5 @@ mod sockets;
 mod streams;
 mod ui_api;
 mod ui_queries;
-mod users;
+pub mod users;
 mod web_ui;

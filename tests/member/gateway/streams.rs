@@ -7,7 +7,7 @@ use http_body_util::BodyExt;
 use hyper::body::Incoming;
 use rusd_testkit::cluster::Cluster;
 use rusd_testkit::{TEST_TIMEOUT, eventually};
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::TcpStream;
 use tokio_util::task::AbortOnDropHandle;
 
@@ -245,4 +245,49 @@ async fn many_watches_take_little_memory() {
         async move { (left < WATCHES / 2).then_some(()) }
     })
     .await;
+}
+
+/// Some clients parse each chunk as one message. etcd may send the newline in a chunk of its own.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn each_chunk_is_one_message_as_in_etcd() {
+    let pair = ServerPair::start(&[]).await;
+    let large = format!(r#"{{"key":"YQ==","value":"{}"}}"#, "A".repeat(400_000));
+    pair.same(post("kv/put", large)).await;
+    let body = WATCH.repeat(20) + r#"{"create_request":{"key":"YQ==","start_revision":1}}"#;
+    // Go discards the rest of an HTTP/1 request once it responds, so etcd gets a single one.
+    let requests = [(&body[20 * WATCH.len()..], 2), (&body[..], 22)];
+    for (port, (body, expected)) in pair.ports().into_iter().zip(requests) {
+        let mut link = BufReader::new(TcpStream::connect(("127.0.0.1", port)).await.expect("open"));
+        let head = format!("POST /v3/watch HTTP/1.1\r\nHost: x\r\nContent-Length: {}", body.len());
+        link.write_all(format!("{head}\r\n\r\n{body}").as_bytes()).await.expect("it reads");
+        let mut line = String::new();
+        while !line.ends_with("\r\n\r\n") {
+            assert_ne!(link.read_line(&mut line).await.expect("a header"), 0);
+        }
+        let mut messages = 0;
+        while messages < expected {
+            line.clear();
+            let read = tokio::time::timeout(TEST_TIMEOUT, link.read_line(&mut line)).await;
+            read.expect("in time").expect("a chunk");
+            let mut chunk = vec![0; usize::from_str_radix(line.trim(), 16).expect("a size") + 2];
+            link.read_exact(&mut chunk).await.expect("a whole chunk");
+            if !chunk.trim_ascii().is_empty() {
+                serde_json::from_slice::<serde_json::Value>(&chunk).expect("one message");
+                messages += 1;
+            }
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn openstacks_client_gets_all_events_of_concurrent_writers() {
+    let Some(packages) = rusd_testkit::find_tool(".python") else {
+        return rusd_testkit::skipped("OpenStack's client", "tools/etcd3gw.sh has not run");
+    };
+    let cluster = Cluster::running(1, &[]).await;
+    let mut python = std::process::Command::new("python3");
+    python.args(["-c", include_str!("openstack.py"), &cluster.members[0].client_port.to_string()]);
+    python.env("PYTHONPATH", packages);
+    let ended = rusd_testkit::process::run(python, TEST_TIMEOUT);
+    assert_eq!(ended.code, Some(0), "{ended:?}");
 }

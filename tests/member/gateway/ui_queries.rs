@@ -3,6 +3,7 @@
 use crate::gateway::http_client::{HttpRequest, ask, post};
 use crate::gateway::ui_api::fill;
 use crate::gateway::users::{USERS, token};
+use crate::security::audit;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use rusd_testkit::cluster::Cluster;
@@ -79,7 +80,7 @@ async fn deletions_are_bounded_and_keep_deleted_namespaces() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn queries_follow_the_access_rules_and_permissions() {
-    let cluster = Cluster::running(1, &["--bcrypt-cost=4"]).await;
+    let mut cluster = audit::audited(&["--rusd-audit-reads=*"]).await;
     let port = cluster.members[0].client_port;
     let remote = query("decode", &json!({})).with("x-forwarded-for", "192.0.2.7");
     assert_eq!(remote.send(port).await.status, 403);
@@ -113,5 +114,32 @@ async fn queries_follow_the_access_rules_and_permissions() {
             let reply = query(name, &request).with("authorization", token).send(port).await;
             assert_eq!(reply.status, status, "{name} {request}: {reply:?}");
         }
+    }
+    let records = audit::records(&mut cluster).await;
+    let source = include_str!("../../../crates/frontend/src/http/ui_queries/mod.rs");
+    let arms: Vec<_> =
+        source.lines().filter_map(|it| it.trim().strip_prefix('"')?.split_once("\" =>")).collect();
+    assert!(arms.len() >= 8, "{arms:?}");
+    for (name, code) in arms {
+        let of_query = || records.iter().filter(|it| it["method"] == format!("UI/{name}"));
+        assert!(of_query().any(|it| it["result"] == "denied"), "{name} needs a row");
+        let has_keys = of_query().any(|it| it["user"] == "root" && it["keys"].is_array());
+        assert_eq!(has_keys, code.contains("self.read"), "{name}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn comparing_swelling_objects_takes_less_than_64_mib() {
+    let mut cluster = Cluster::running(1, &[]).await;
+    let port = cluster.members[0].client_port;
+    let before = cluster.members[0].process().peak_bytes();
+    for (maps, is_shown) in [(15_000, true), (150_000, false)] {
+        let list = vec![r#"{"a":0}"#; maps].join(",");
+        let object = format!(r#"{{"apiVersion":"v1","kind":"A","metadata":{{}},"a":[{list}]}}"#);
+        let value = STANDARD.encode(object);
+        let reply = succeed(port, query("compare", &json!({"old": value, "value": value}))).await;
+        let grown = cluster.members[0].process().peak_bytes() - before;
+        assert!(grown < 64 << 20, "{} MiB", grown >> 20);
+        assert_eq!(reply["yaml"].is_object(), is_shown);
     }
 }

@@ -1,12 +1,12 @@
 //! Gateway authentication: tokens identify the user, and a client certificate's common name
 //! doesn't.
 
-use crate::gateway::http_client::{ServerPair, masked, post};
+use crate::gateway::http_client::{ServerPair, ask, masked, post};
 use crate::security::certificates::Authority;
 use rusd_testkit::TEST_TIMEOUT;
 use rusd_testkit::cluster::Cluster;
-use rusd_testkit::process::run;
-use rusd_testkit::tool;
+use rusd_testkit::process::{Process, run};
+use rusd_testkit::{eventually, rusd, tool};
 use std::process::Command;
 
 /// A user `alice` who may do everything with `a`, and `root`.
@@ -235,4 +235,97 @@ async fn the_web_ui_works_with_a_named_certificate() {
             assert!(reply.contains(expected), "{version} {origin}: {reply}");
         }
     }
+}
+
+pub async fn add_users(port: u16) {
+    for (path, body) in USERS {
+        assert_eq!(post(path, *body).send(port).await.status, 200, "{path}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_certificate_is_not_lent_to_other_origins() {
+    let (cluster, authority) = with_certificates(None).await;
+    let more = ["--data", r#"{"key":"YQ=="}"#, "-H", "Origin: https://other.example"];
+    let reply = curl(cluster.members[0].client_port, &authority, "alice", "/v3/kv/put", &more);
+    assert!(reply.ends_with(" 403"), "{reply}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn rusd_ui_reads_with_the_clients_credentials_and_never_writes() {
+    let (mut cluster, _authority) = with_certificates(None).await;
+    let member = cluster.members[0].client_port;
+    add_users(member).await;
+    let mut command = Command::new(rusd());
+    command.args(["ui", "--cacert=ca.crt", "--cert=alice.crt", "--key=alice.key", "--user=root:r"]);
+    command.args(["--debug", "--dial-timeout=30s"]).current_dir(cluster.root());
+    let down = rusd_testkit::ports::free();
+    command.arg(format!("--endpoints=https://127.0.0.1:{down},https://127.0.0.1:{member}"));
+    let ui = Process::spawn(command, &cluster.root().join("ui.log"));
+    let (port, prefix): (u16, String) = eventually("the URL", || async {
+        let log = ui.log();
+        let (rest, _) = log.split_once("\nhttp://127.0.0.1:")?.1.split_once("/ui\n")?;
+        let (port, token) = rest.split_once('/')?;
+        Some((port.parse().ok()?, format!("/{token}")))
+    })
+    .await;
+    assert!(ui.log().contains("ETCDCTL_USER=root:***\n"), "{}", ui.log());
+    let call = |path: &str| ask("POST", &format!("{prefix}{path}")).with_body(r#"{"key":"YQ=="}"#);
+    for (request, status) in [
+        (ask("GET", &format!("{prefix}/ui")), 200),
+        (call("/v3/kv/range"), 200),
+        (call("/ui/api/versions"), 200),
+        (ask("GET", "/ui"), 403),
+        (ask("GET", &format!("/{:032}/ui", 0)), 403),
+        (call("/v3/kv/range").with("origin", "http://other.example"), 403),
+        (call("/v3/kv/put"), 403),
+        (call("/v3/kv/txn"), 403),
+        (call("/v3/maintenance/snapshot"), 403),
+        (call("/ui/api/../../v3/kv/put"), 403),
+    ] {
+        assert_eq!(request.send(port).await.status, status, "{request:?}");
+    }
+    // A restart ends all simple tokens.
+    cluster.kill(0);
+    cluster.start(0);
+    cluster.wait_ready(0).await;
+    assert_eq!(call("/v3/kv/range").send(port).await.status, 200);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_signed_token_ends_with_its_password_or_its_user() {
+    let cluster = crate::security::calls::signing(None).await;
+    let port = cluster.members[0].client_port;
+    add_users(port).await;
+    let [root, alice] = [token(port, "root").await, token(port, "alice").await];
+    for (token, path, body, status) in [
+        (&root, "auth/user/delete", r#"{"name":"alice"}"#, 200),
+        (&alice, "lease/grant", "{}", 401),
+        (&root, "auth/user/add", r#"{"name":"alice","password":"a"}"#, 200),
+        (&alice, "lease/grant", "{}", 401),
+        (&root, "auth/user/changepw", r#"{"name":"root","password":"new"}"#, 200),
+        (&root, "auth/user/changepw", r#"{"name":"root","password":"third"}"#, 401),
+        (&root, "maintenance/snapshot", "{}", 401),
+    ] {
+        let reply = post(path, body).with("authorization", token).send(port).await;
+        assert_eq!(reply.status, status, "{path} {body}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn denied_writes_never_enter_the_log() {
+    let cluster = Cluster::running(1, &["--bcrypt-cost=4"]).await;
+    let port = cluster.members[0].client_port;
+    add_users(port).await;
+    let alice = token(port, "alice").await;
+    let committed = async || cluster.metric(0, "etcd_server_proposals_committed_total").await;
+    let before = committed().await.expect("a metric");
+    for path in ["kv/put", "kv/deleterange", "kv/txn", "lock/unlock", "auth/disable"].repeat(5) {
+        let request = post(path, r#"{"key":"Yg==","success":[{"request_put":{"key":"Yg=="}}]}"#);
+        assert!(request.send(port).await.body.contains("user name is empty"), "{path}");
+        let reply = request.with("authorization", &alice).send(port).await;
+        assert!(reply.body.contains("permission denied"), "{path}");
+    }
+    // The member may still propose its own version.
+    assert!(committed().await.expect("a metric") < before + 5.0);
 }

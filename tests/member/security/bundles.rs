@@ -234,3 +234,27 @@ fn invalid_hosts_are_rejected_before_anything_is_written() {
     assert_eq!(bundle(&directory, &[]).code, Some(1));
     assert!(!directory.exists());
 }
+
+#[test]
+fn merged_settings_are_checked_and_binary_files_are_carried() {
+    let root = tempfile::tempdir().expect("a directory");
+    let prod = root.path().join("prod");
+    succeeded(bundle(&prod, &["a=127.0.0.1"]));
+    for setting in [
+        "ETCD_HEARTBEAT_INTERVAL=500",
+        "ETCD_AUTO_COMPACTION_RETENTION=7d",
+        "ETCD_RUSD_BACKUP_TO=file:///backup",
+        "ETCD_LOG_LEVEL=loud",
+        "ETCD_AUTH_TOKEN=jwt",
+    ] {
+        edit(prod.join("cluster.env"), |_| setting.into());
+        assert!(bundle(&prod, &[]).stderr.contains("a will not start"), "{setting}");
+    }
+    let bytes: Vec<u8> = (0..=255).chain(*b"\x007\\c%s\n\n").collect();
+    fs::write(prod.join("revoked.crl"), &bytes).expect("it writes");
+    edit(prod.join("cluster.env"), |_| "ETCD_CLIENT_CRL_FILE=/etc/rusd/revoked.crl".into());
+    assert_eq!(bundle(&prod, &[]).stderr, "");
+    let host = Host(root.path().join("a"));
+    succeeded(host.install(prod.join("a.sh")));
+    assert_eq!(fs::read(host.0.join("etc/rusd/revoked.crl")).expect("it is installed"), bytes);
+}

@@ -503,7 +503,7 @@ async fn every_rpc_enforces_its_rule() {
 }
 
 /// An etcd or a rusd that signs its tokens.
-async fn signing(program: Option<std::path::PathBuf>) -> Cluster {
+pub async fn signing(program: Option<std::path::PathBuf>) -> Cluster {
     let mut cluster = Cluster::prepare(1, &["--bcrypt-cost=4"]);
     let secret = cluster.root().join("secret");
     std::fs::write(&secret, "secret").expect("it writes");
@@ -567,5 +567,38 @@ async fn a_stale_token_is_accepted_where_etcd_accepts_it() {
         .filter(|((method, ..), _)| !method.ends_with("/Observe") && !method.starts_with("rusd."))
     {
         assert_eq!(ours, theirs, "etcd says otherwise");
+    }
+}
+
+/// Every denial is recorded, and so are all uses of keys and all that only `root` may change.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn every_rpc_is_audited() {
+    let mut cluster =
+        super::audit::audited(&["--rusd-audit-reads=*", "--rusd-audit-writes=*"]).await;
+    let outcomes = outcomes(&cluster).await;
+    let records = super::audit::records(&mut cluster).await;
+    let harmless =
+        ["Get", "List", "/Hash", "/HashKV", "/Clients", "/LeaseKeepAlive", "/LeaseLeases"];
+    for (method, rule, _) in rows(0, "") {
+        let name = method.rsplit('.').next().expect("a name");
+        let (denied, allowed): (Vec<_>, Vec<_>) = records
+            .iter()
+            .filter(|it| it["method"] == name)
+            .partition(|it| it["result"] == "denied");
+        // Those of unknown users are rate-limited.
+        let is_known = |caller| CALLERS[2..].contains(caller);
+        let expected =
+            outcomes.iter().filter(|it| it.0 == method && is_known(&it.1) && it.2.is_some());
+        let users: Vec<_> = denied.iter().filter_map(|record| record["user"].as_str()).collect();
+        assert_eq!(users, expected.map(|it| it.1).collect::<Vec<_>>(), "{method}");
+        let mut of_root = allowed.iter().filter(|record| record["user"] == "root");
+        match rule {
+            _ if harmless.iter().any(|end| name.ends_with(end)) => assert_eq!(of_root.next(), None),
+            Rule::Readers | Rule::Writers => {
+                assert!(of_root.any(|it| it["keys"].is_array()), "{method}")
+            }
+            Rule::Root => assert!(of_root.next().is_some(), "{method}"),
+            Rule::Open | Rule::Anonymous | Rule::Users => {}
+        }
     }
 }

@@ -121,6 +121,7 @@ func targets() []Target {
 
 	atMost("time_s", 0.5, "list-whole", "list-stream")
 	atMost("time_s", 0.1, "list-pages")
+	all = append(all, Target{"audit-put-64", "cpu_ms", false, 1.05, OverPlain})
 	own("extra_mib", 64, "list-whole", "list-stream", "list-pages")
 	own("put_max_ms", 50, "list-whole", "list-stream", "list-pages")
 	atMost("time_s", 1.0, "snapshot-save")
