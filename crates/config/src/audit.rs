@@ -33,7 +33,8 @@ impl AuditConfig {
             path: path.into(),
             reads: prefixes("rusd-audit-reads"),
             writes: prefixes("rusd-audit-writes"),
-            rotation: Rotation::read(flags.text("rusd-audit-rotation"))?,
+            rotation: Rotation::read(flags.text("rusd-audit-rotation"))
+                .map_err(|error| ConfigError::AuditRotation(error.to_string().into()))?,
         }))
     }
 }

@@ -183,7 +183,7 @@ pub enum ConfigError {
     #[error("--{0} has no effect without --rusd-audit-log")]
     AuditLogMissing(&'static str),
     #[error("--rusd-audit-rotation: {0}")]
-    AuditRotation(#[from] super::rotation::RotationError),
+    AuditRotation(Diagnostic),
 }
 
 impl ConfigError {

@@ -695,4 +695,10 @@ mod tests {
             1_000_000_000
         );
     }
+
+    #[test]
+    fn json_may_escape_a_character_as_a_surrogate_pair() {
+        let flags = super::parse(br#"{"name": "\ud83d\ude00"}"#).expect("valid JSON");
+        assert_eq!(flags.text("name"), "\u{1f600}");
+    }
 }

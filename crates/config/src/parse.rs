@@ -24,8 +24,9 @@ impl Flags {
         if flags.boolean("version") {
             return Err(ParseError::Version);
         }
-        for name in ["rusd-take-over-user", "discovery-password"] {
-            if !flags.text(name).is_empty() {
+        for name in ["rusd-take-over-user", "discovery-user", "discovery-password"] {
+            let text = flags.text(name);
+            if text.contains(':') || name.ends_with("password") && !text.is_empty() {
                 let advice = format!("set {} instead", flags::environment_name(name));
                 let message = "every user of this host can read the password in the process list";
                 flags.note_with(true, message, name, Some(advice));

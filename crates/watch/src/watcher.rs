@@ -151,7 +151,7 @@ pub enum QueueItem {
     },
     /// Everything up to `revision` has been sent to these watches (-1: all of the stream).
     Progress {
-        /// Watch ids. With none, the stream requests progress for its watches that need it to resume.
+        /// Watch ids. With none, the stream requests progress for the watches that need it.
         watch_ids: Vec<i64>,
         /// The revision.
         revision: i64,

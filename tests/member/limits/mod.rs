@@ -295,3 +295,14 @@ async fn users_are_limited_one_by_one() {
     assert_eq!(member.cluster.etcdctl(&["--user=root:pw", "auth", "disable"]).code, Some(0));
     assert_eq!(member.metric(ratio).await, Some(0.0));
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_write_limit_on_all_keys_covers_lease_grants() {
+    let member = Member::running(&[]).await;
+    member.set(keys(Kind::Writes, "", 1)).await;
+    let refusal = eventually("a refusal", || async {
+        let grant = etcd::LeaseGrantRequest { id: 0, ttl: 100 };
+        member.client.lease.clone().lease_grant(grant).await.err()
+    });
+    assert!(exhausted(&refusal.await, TOO_MANY));
+}

@@ -91,6 +91,14 @@ impl KeyList {
         !self.keys.is_empty()
     }
 
+    /// Keeps only the first keys, so that a denied client cannot fill the log with few requests.
+    pub fn abridge(&mut self) {
+        if let Some(omitted @ 1..) = self.keys.len().checked_sub(MAX_UNSELECTED_KEYS) {
+            *self.omitted_keys.get_or_insert(0) += omitted as u64;
+            self.keys.truncate(MAX_UNSELECTED_KEYS);
+        }
+    }
+
     fn add_put(&mut self, config: &AuditConfig, put: &Put) {
         if put.prev_kv {
             self.add(config, Operation::Read, &put.key, &[], None);

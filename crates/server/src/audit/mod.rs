@@ -245,7 +245,9 @@ impl AuditedCall {
                 || error.code() == Code::PermissionDenied
                 || DENIALS.iter().any(|denial| error.message().ends_with(denial))
         });
-        if !is_denied && !facts.keys.keep_selected() && !facts.is_required {
+        if is_denied {
+            facts.keys.abridge();
+        } else if !facts.keys.keep_selected() && !facts.is_required {
             return;
         }
         let is_harmless = is_denied || error.is_some() && !facts.has_proposed;
