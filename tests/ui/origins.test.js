@@ -25,7 +25,11 @@ test("only a listed origin can write or open a WebSocket", async () => {
 	for (const origin of [listed, foreign]) {
 		await page.goto(origin);
 		const isOpen = await page.evaluate(async (url) => {
-			await fetch(`${url}/v3/kv/put`, { method: "POST", mode: "no-cors", body: JSON.stringify({ key: btoa(location.origin) }) }).catch(() => null);
+			await fetch(`${url}/v3/kv/put`, {
+				method: "POST",
+				mode: "no-cors",
+				body: JSON.stringify({ key: btoa(location.origin) }),
+			}).catch(() => null);
 			const socket = new WebSocket(`${url.replace("http", "ws")}/v3/watch`);
 			return new Promise((resolve) => {
 				socket.onopen = () => resolve(true);

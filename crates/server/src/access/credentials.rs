@@ -93,7 +93,9 @@ mod tests {
             for (key, value) in fields {
                 metadata.append(*key, MetadataValue::from_static(value));
             }
-            let Credentials { token, name } = Credentials::from_parts(&metadata, Some(&name));
+            let mut extensions = http::Extensions::new();
+            extensions.insert(name.clone());
+            let Credentials { token, name, .. } = Credentials::from_parts(&metadata, &extensions);
             (token.map(|token| text(&token).to_owned()), name.map(|name| name.to_string()))
         };
         assert_eq!(parse(&[]), (None, Some("alice".into())));

@@ -206,7 +206,7 @@ mod tests {
                 .expect("it writes");
                 directory.path().join(name)
             });
-            let error = read(&paths, &provider).err().expect(sample).to_string();
+            let error = read(&paths, &provider).expect_err(sample).to_string();
             assert!(
                 error.starts_with(sample_result["error"].as_str().expect("Go refuses it"))
                     && error.contains(part),
