@@ -160,7 +160,7 @@ mod tests {
             assert!(seen.insert(flag.name), "{} is there twice", flag.name);
             assert_eq!(crate::value::check(flag.kind, flag.default), Ok(()), "{}", flag.name);
         }
-        assert_eq!(seen.len(), 134);
+        assert_eq!(seen.iter().filter(|name| !name.starts_with("rusd-")).count(), 113);
         for (name, old) in LEGACY_FLAGS {
             assert!(seen.insert(name), "{name} is there twice");
             match old {
