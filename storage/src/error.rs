@@ -2,7 +2,7 @@
 //! is a deterministic result, identical on every member.
 
 use bytes::Bytes;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 /// The remedy for an unusable data dir. It starts with the mount, because deleting a data dir whose
 /// disk is merely unmounted loses data.
@@ -104,6 +104,41 @@ pub enum StorageError {
         /// What was found.
         detail: String,
     },
+}
+
+impl StorageError {
+    /// Whether stored data is wrong, missing or unreadable. A full disk, missing permissions and an
+    /// unknown format are no damage.
+    pub fn is_damage(&self) -> bool {
+        match self {
+            Self::Damaged { .. } => true,
+            Self::Io { action: "read", detail, .. } => [libc::EIO, libc::EBADMSG]
+                .into_iter()
+                .any(|code| *detail == std::io::Error::from_raw_os_error(code).to_string()),
+            _ => false,
+        }
+    }
+
+    /// The file or directory that has such damage.
+    pub fn damaged_path(&self) -> Option<&Path> {
+        let (Self::Damaged { path, .. } | Self::Io { path, .. }) = self else { return None };
+        self.is_damage().then_some(path)
+    }
+
+    /// The same if it is a segment, which holds only state.
+    pub fn damaged_segment(&self) -> Option<&Path> {
+        self.damaged_path().filter(|path| path.extension().is_some_and(|it| it == "segment"))
+    }
+
+    /// The message without the general remedy, for a caller that knows a better one.
+    pub fn fault(&self) -> String {
+        match self {
+            Self::Damaged { path, what, detail } => {
+                format!("{} is damaged: {what}: {detail}", path.display())
+            }
+            other => other.to_string(),
+        }
+    }
 }
 
 /// The remedy to append to an I/O error's message; empty if there is no general one.

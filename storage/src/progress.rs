@@ -100,6 +100,12 @@ impl ProgressTracker {
         *self.0.lock() = None;
     }
 
+    /// The part that is done, from 0 to 1; 0 if idle.
+    pub fn ratio(&self) -> f64 {
+        let ratio = |stage: Stage| stage.done.min(stage.total) as f64 / stage.total.max(1) as f64;
+        self.0.lock().map_or(0.0, ratio)
+    }
+
     /// Describes the activity, its progress and the estimated time left; `None` if idle.
     pub fn describe(&self) -> Option<String> {
         let stage = *self.0.lock();

@@ -15,6 +15,7 @@ mod feed;
 mod kv;
 mod lease;
 mod limits;
+mod preflight;
 mod read_txn;
 mod recover;
 mod size;
@@ -24,6 +25,7 @@ pub use authorize::AuthPrecheck;
 pub use compare::holds;
 pub use delta_entries::DeltaEntries;
 pub use describe::quoted;
+pub(crate) use preflight::preflight;
 pub use read_txn::{may_read_txn, ranges, read_txn};
 pub(crate) use recover::StateRecovery;
 pub use recover::replay;
@@ -106,6 +108,17 @@ impl StateParts {
     }
 }
 
+/// Why committed entries are not being applied.
+#[derive(Clone, Debug)]
+pub enum Pause {
+    /// For a repair, or until its backlog is applied.
+    Requested,
+    /// This entry depends on a value that cannot be read.
+    Unreadable(LogPosition),
+    /// A delta of this entry was made against another value than the stored one.
+    UnfitDelta(LogPosition, Arc<command::DeltaTxn>),
+}
+
 /// The replicated state. Replaced as a whole by a snapshot install, so hold `store()` no longer
 /// than one request.
 pub struct State {
@@ -119,6 +132,7 @@ pub struct State {
     unread: PublishTimer,
     members: watch::Sender<u64>,
     delta_entries: DeltaEntries,
+    pause: watch::Sender<Option<Pause>>,
     /// Entries that take longer than this to apply are logged.
     slow_threshold: Option<Duration>,
 }
@@ -135,6 +149,7 @@ impl State {
             unread,
             members: watch::channel(0).0,
             delta_entries: DeltaEntries::default(),
+            pause: watch::Sender::default(),
             slow_threshold,
         }
     }
@@ -161,6 +176,17 @@ impl State {
         self.members.send_modify(|count| *count += 1);
     }
 
+    /// Why apply is paused, if it is.
+    pub fn pause(&self) -> watch::Receiver<Option<Pause>> {
+        self.pause.subscribe()
+    }
+    /// Whether apply is paused.
+    pub fn is_paused(&self) -> bool {
+        self.pause.borrow().is_some()
+    }
+    pub(crate) fn set_pause(&self, pause: Option<Pause>) {
+        self.pause.send_replace(pause);
+    }
     /// The key-value store.
     pub fn store(&self) -> Arc<Store> {
         Arc::clone(&self.parts.read().store)

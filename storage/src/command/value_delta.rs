@@ -169,7 +169,12 @@ impl ValueDelta {
         for (number, plain) in value.chunks_mut(BLOCK_BYTES).enumerate() {
             dictionary::decompress(&self.blocks[number], window(base, number), plain)?;
         }
-        (crc32fast::hash(&value) == self.crc32).then(|| value.into())
+        self.describes(&value).then(|| value.into())
+    }
+
+    /// Whether a value has the proposer's length and checksum.
+    pub fn describes(&self, value: &[u8]) -> bool {
+        value.len() == self.length as usize && crc32fast::hash(value) == self.crc32
     }
 }
 

@@ -21,6 +21,7 @@ use crate::measure::Stopwatch;
 use parking_lot::Mutex;
 use std::collections::{HashMap, HashSet};
 use std::fs;
+use std::io::ErrorKind;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -190,10 +191,14 @@ impl Directory {
 
     fn read_pointer(&self) -> Result<u64, StorageError> {
         let number = self.read_current()?;
-        if !self.db(number).join("db").is_file() {
-            return Err(self.damaged_pointer(format!("db-{number} holds no database")));
+        let path = self.db(number).join("db");
+        match fs::metadata(&path) {
+            Ok(found) if found.is_file() => Ok(number),
+            Err(error) if error.kind() == ErrorKind::PermissionDenied => {
+                Err(failed("open", &path)(error))
+            }
+            _ => Err(self.damaged_pointer(format!("db-{number} holds no database"))),
         }
-        Ok(number)
     }
 
     fn damaged_pointer(&self, detail: String) -> StorageError {
@@ -208,7 +213,10 @@ impl Directory {
     fn read_current(&self) -> Result<u64, StorageError> {
         let path = self.path.join("CURRENT");
         let damaged = |detail| self.damaged_pointer(detail);
-        let text = fs::read_to_string(&path).map_err(|error| damaged(error.to_string()))?;
+        let text = fs::read_to_string(&path).map_err(|error| match error.kind() {
+            ErrorKind::NotFound | ErrorKind::InvalidData => damaged(error.to_string()),
+            _ => failed("read", &path)(error),
+        })?;
         let (name, sum) = text
             .strip_suffix('\n')
             .and_then(|text| text.split_once(' '))
@@ -311,7 +319,7 @@ impl Directory {
                 match self.removals.remove(&path) {
                     // A partial Db also removes itself when it is dropped, so it may
                     // be gone already.
-                    Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
+                    Err(error) if error.kind() != ErrorKind::NotFound => {
                         // Some network shares cannot delete an open file. This is retried later.
                         tracing::warn!(path = %path.display(), %error, "cannot remove an obsolete database; will retry");
                     }

@@ -18,6 +18,7 @@
 //! | `db_writer`, `incoming` | writes in any format; a Db that is being filled |
 //! | `queue`, `writer` | group commit: many producers, one thread that inserts and syncs |
 //! | `open`, `start` | crash recovery: read-only verification, then repair |
+//! | `damage` | what a failed read of the state means |
 //! | `sled_reader` | read-only parser of sled's files |
 //! | `reclaim`, `relocate`, `copy` | returning space; online defragmentation |
 //! | `scrub`, `uncached` | verification of the files in use, past the page cache |
@@ -27,6 +28,7 @@ mod body;
 mod checkpoint;
 mod content;
 mod copy;
+mod damage;
 mod db_writer;
 mod direct;
 mod directory;
@@ -66,6 +68,7 @@ pub use incoming::IncomingDb;
 pub use metrics::EngineMetrics;
 pub use options::{Compression, Faults, Options, StorageFormat};
 pub use sections::{Cut, FindCuts};
+pub use segments::correct_flipped_bits;
 pub use space::{Space, disk_space, format_mib, free_bytes};
 pub use start::VerifiedStore;
 pub use uncached::{Pace, ScrubError};
@@ -126,6 +129,7 @@ struct Shared {
     committed: Mutex<Option<LogPosition>>,
     checkpoints: checkpoint::Checkpoints,
     failure: tokio::sync::watch::Sender<Option<StorageError>>,
+    damage: damage::Damage,
     metrics: Arc<EngineMetrics>,
     /// Counters of the state. They live here because a snapshot replaces the state but
     /// not the engine.
@@ -166,6 +170,7 @@ impl Shared {
                 states.drain().filter(|(_, stored)| matches!(stored, FrameLocation::Queued(_))),
             );
             *states = state;
+            self.damage.found.send_replace(None);
         }
         log.frames = frames.into();
         purged.into_iter().for_each(|upto| log.purge(upto));
@@ -413,7 +418,8 @@ impl Engine {
         id: FrameId,
         revisions: &RangeInclusive<i64>,
     ) -> Result<Option<Bytes>, StorageError> {
-        self.locate(id.0).map_or(Ok(None), |(disk, location)| location.read(&disk, id.0, revisions))
+        let Some((disk, location)) = self.locate(id.0) else { return Ok(None) };
+        location.read(&disk, id.0, revisions).inspect_err(|error| self.read_failed(id, error))
     }
 
     fn locate(&self, id: u64) -> Option<(Arc<Disk>, FrameLocation)> {
@@ -468,8 +474,11 @@ impl Engine {
     }
 
     /// Takes the store out of service for a reason that was found elsewhere. Nothing is
-    /// acknowledged after it.
+    /// acknowledged after it. Damaged state is exempt after [`Self::tolerate_damage`].
     pub fn fail(&self, error: &StorageError) {
+        if self.survives(error) {
+            return;
+        }
         self.shared().failure.send_if_modified(|failure| failure.replace(error.clone()).is_none());
     }
 
@@ -527,16 +536,16 @@ impl Engine {
     /// and removes the old Db. From then on the frame ids of `incoming` are valid and all
     /// older ones aren't.
     pub fn switch(&self, incoming: IncomingDb, last: LogPosition, done: Completion) {
-        self.switch_behind(incoming, last, last, done);
+        self.switch_behind(incoming, last, Some(last), done);
     }
 
     /// Like [`Self::switch`] for a state up to `applied`, but the log begins after `floor`,
-    /// which may be older.
+    /// which may be older. Without one, the whole log is kept.
     pub fn switch_behind(
         &self,
         incoming: IncomingDb,
         applied: LogPosition,
-        floor: LogPosition,
+        floor: Option<LogPosition>,
         done: Completion,
     ) {
         self.push(Job::Switch(Box::new(incoming), SwitchPositions { applied, floor }, done));

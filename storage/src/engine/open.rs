@@ -170,9 +170,9 @@ fn verify(path: &Path, options: Options, visit: Visit<'_>) -> Result<VerifiedSto
             visit(RecoveryEvent::Reset)?;
         }
         replay_frames(&disk, &state, &mut |id| any_replaced || deferred.contains(&id), visit)?;
+        directory.use_segments(disk.segments().map(|segments| segments.number));
         state_in(&state)
     };
-    directory.use_segments(disk.segments().map(|segments| segments.number));
     let state_bytes = found.frames.values().map(FrameLocation::bytes);
     let frame_bytes = log.runs.values().map(Run::bytes).chain(state_bytes).sum();
     let view = LogView::recovered(floor, recovered_log.last, recovered_log.frames);
@@ -201,6 +201,7 @@ fn verify(path: &Path, options: Options, visit: Visit<'_>) -> Result<VerifiedSto
         committed: Mutex::new(recovered_log.committed),
         checkpoints: Checkpoints::default(),
         failure: tokio::sync::watch::channel(None).0,
+        damage: Default::default(),
         metrics: Arc::default(),
         measures: Arc::default(),
         frame_bytes: AtomicU64::new(frame_bytes),
@@ -246,6 +247,10 @@ fn recover_segments(
 ) -> Result<RecoveredState, StorageError> {
     let number = key.try_into().map_err(|_| damaged(disk, "segments key", "wrong length"))?;
     let number = u64::from_le_bytes(number);
+    directory.use_segments(Some(number));
+    if options.without_state {
+        return Ok(RecoveredState::default());
+    }
     let missing = || damaged(disk, "manifest", format!("there are {}", ring.runs.len()));
     let (id, run) =
         ring.runs.first_key_value().filter(|_| ring.runs.len() == 1).ok_or_else(missing)?;

@@ -74,6 +74,8 @@ pub struct Options {
     /// Opens the store even if the previous run's journal is unreadable, losing acknowledged
     /// writes. This member must never again vote in a cluster with others.
     pub without_journal: bool,
+    /// Leaves the segments unread and untouched. The store then only serves to install a state.
+    pub without_state: bool,
     /// Only reads the directory, which may belong to another user or be on a read-only mount.
     /// Queued writes stay in memory, and operations that wait for the disk fail.
     pub read_only: bool,
@@ -114,6 +116,7 @@ impl Default for Options {
             without_sync: false,
             journal_dir: None,
             without_journal: false,
+            without_state: false,
             read_only: false,
             newest_commit: false,
             progress: Arc::default(),

@@ -30,8 +30,8 @@ const STATE_BYTES_MAX: usize = 16 << 20;
 pub struct SwitchPositions {
     /// The last entry that the snapshot contains.
     pub applied: LogPosition,
-    /// The entry before the first one that the log still has.
-    pub floor: LogPosition,
+    /// The entry before the first one that the log still has; `None` keeps the whole log.
+    pub floor: Option<LogPosition>,
 }
 
 /// Work for the writer thread.

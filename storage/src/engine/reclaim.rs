@@ -21,7 +21,7 @@ const GARBAGE_DIVISOR: u64 = 8;
 const THOROUGH_GARBAGE_DIVISOR: u64 = 32;
 
 impl Engine {
-    /// Reclaims space if that is due. It blocks. A damaged segment takes the store out of service.
+    /// Reclaims space if that is due. It blocks.
     pub fn reclaim(&self) {
         if self.is_low() && !self.has_segments() && self.shared().is_open.load(Ordering::Relaxed) {
             // Queued frames would take the space of the copy unseen.

@@ -63,27 +63,14 @@ impl Store {
         })
     }
 
-    /// Whether [`Self::expand_deltas`] would read the disk.
+    /// Whether [`Self::base_value`] would read the disk for one of the bases.
     pub(crate) fn lacks_cached_base(&self, txn: &DeltaTxn) -> bool {
         txn.bases().filter_map(|(key, at)| self.base(key, at)).any(|item| item.resident().is_none())
     }
 
-    /// The plain txn; `None` if a value fails its verification. Only for apply, before the entry.
-    pub(crate) fn expand_deltas(&self, txn: DeltaTxn) -> Result<Option<Txn>, StorageError> {
-        // Watchers then get `prev_kv` from the cache.
-        self.cache_bases(&self.uncached_bases(txn.bases()))?;
-        let mut values = Vec::with_capacity(txn.deltas.len());
-        for delta in &txn.deltas {
-            let Some((key, revision)) = txn.base_of(delta) else { return Ok(None) };
-            let value = match self.base(key, revision) {
-                Some(item) => delta.expand(&self.load_item(&item)?.value),
-                // The compare fails, so the put does not run.
-                None => Some(Bytes::new()),
-            };
-            let Some(value) = value else { return Ok(None) };
-            values.push(value);
-        }
-        Ok(Some(txn.into_txn(values)))
+    /// The value of a key that exists and has this mod revision.
+    pub(crate) fn base_value(&self, key: &[u8], at: i64) -> Result<Option<Bytes>, StorageError> {
+        self.base(key, at).map(|item| Ok(self.load_item(&item)?.value)).transpose()
     }
 
     /// The item of a key that exists and has this mod revision.
@@ -95,5 +82,5 @@ impl Store {
 }
 
 fn cached_value(item: &PackedKv) -> Option<Bytes> {
-    item.resident().map(|_| item.kv().value)
+    item.has_verified_value().then(|| item.kv().value)
 }

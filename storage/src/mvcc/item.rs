@@ -5,10 +5,12 @@
 //! |---|---|
 //! | 0..4 | length of the key |
 //! | 4..12 | main revision |
-//! | 12 | flags: tombstone, value is cached, value was read |
+//! | 12 | flags: tombstone, value is cached, value was read, value has a checksum |
 //! | 13.. | key; varints: sub revision, main - create revision, version, lease; then the value |
 //!
-//! A value that is only on disk is replaced by its length.
+//! A value that is only on disk is replaced by its length. A cached one that is large enough to be
+//! the base of a delta is preceded by its CRC-32, so that a bit that flips in memory does not reach
+//! the log.
 //!
 //! Most of these numbers are small, so a key that was put once has 17 to 20 bytes of overhead.
 
@@ -22,6 +24,9 @@ const KEY_OFFSET: usize = 13;
 const TOMBSTONE: u8 = 1;
 const VALUE: u8 = 2;
 const WAS_READ: u8 = 4;
+const CHECKSUM: u8 = 8;
+/// Half of the smallest value that is encoded as a delta.
+const CHECKSUM_FROM_BYTES: usize = 512;
 /// Capacity of the buffer that each thread keeps for encoding items.
 const SCRATCH_BYTES: usize = 4096;
 
@@ -104,6 +109,12 @@ impl PackedKv {
             if let ValueSlot::OnDisk(length) = value {
                 encode_varint(length, bytes);
             }
+            if let ValueSlot::Cached(value) = value
+                && value.len() >= CHECKSUM_FROM_BYTES
+            {
+                bytes[12] |= CHECKSUM;
+                bytes.extend_from_slice(&crc32fast::hash(value).to_le_bytes());
+            }
             let item = match value {
                 ValueSlot::Cached(value) => Self::concat(bytes, value),
                 ValueSlot::OnDisk(_) | ValueSlot::None => Self(Arc::from(&bytes[..])),
@@ -169,7 +180,14 @@ impl PackedKv {
             version,
             lease,
         };
-        (meta, self.0.len() - rest.remaining())
+        let checksum_bytes = if self.0[12] & CHECKSUM == 0 { 0 } else { 4 };
+        (meta, self.0.len() - rest.remaining() + checksum_bytes)
+    }
+
+    /// Whether the value is cached with a checksum, and that holds.
+    pub fn has_verified_value(&self) -> bool {
+        let (head, value) = self.0.split_at(self.numbers().1);
+        self.0[12] & CHECKSUM != 0 && head.ends_with(&crc32fast::hash(value).to_le_bytes())
     }
 
     /// Everything except key and value.

@@ -103,7 +103,7 @@ impl Import {
     ) -> Result<OpenedStore, E> {
         let Self { engine, state, options } = self;
         let received = *state.finish(end.applied, end.image)?;
-        wait(|done| engine.switch_behind(received.incoming, end.applied, end.floor, done))?;
+        wait(|done| engine.switch_behind(received.incoming, end.applied, Some(end.floor), done))?;
         // Written with the next entries; without any the state is all that is committed.
         engine.save_committed(end.committed);
         append(&engine, entries)?;

@@ -1,7 +1,7 @@
 //! Offline inspection: opens a stopped member's store read-only.
 
 use super::types::position;
-use super::{OpenedStore, Options, ResultSink, open};
+use super::{OpenedStore, Options, ResultSink, Substitute, open};
 use crate::command::proposal::Command;
 use crate::command::{ApplyResult, Proposal, Response};
 use crate::error::StorageError;
@@ -40,7 +40,8 @@ pub fn inspect_with(
     mut options: Options,
 ) -> Result<OpenedStore, StorageError> {
     options.engine.read_only = true;
-    let opened = open(directory, options, Arc::new(NoWaiters))?;
+    let mut opened = open(directory, options, Arc::new(NoWaiters))?;
+    opened.state_machine.substitute = Substitute::Previous;
     opened.apply_through(opened.committed)?;
     // The only voter commits its whole log at its next start.
     let voters: Vec<u64> = opened.newest_membership()?.voter_ids().collect();
@@ -106,7 +107,7 @@ impl OpenedStore {
                 return Ok(());
             }
             for entry in entries {
-                self.state_machine.apply_one(self.state.applied(), (entry, None))?;
+                self.state_machine.apply_one(self.state.applied(), entry)?;
             }
         }
     }

@@ -257,7 +257,7 @@ pub fn decode_payload(mut body: Bytes) -> Option<Payload> {
     })
 }
 
-fn decode(entry: LogEntry) -> Result<Entry, StorageError> {
+pub(super) fn decode(entry: LogEntry) -> Result<Entry, StorageError> {
     let index = entry.position.index;
     let payload = decode_payload(entry.body).ok_or_else(|| StorageError::UnknownCommand {
         index,

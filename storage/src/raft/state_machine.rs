@@ -1,18 +1,24 @@
 //! The Raft state machine: openraft's `RaftStateMachine` on [`State`]. It applies batches of
 //! entries, provides snapshots at a pinned revision, and installs received ones.
 
+mod deltas;
+mod pause;
+
+pub use pause::Substitute;
+
 use super::gc_assist::GcAssist;
 use super::log_store::DeferredReader;
 use super::single_member::SingleMemberTracker;
 use super::types::{
-    Applied, LogId, Payload, SnapshotMeta, StoredMembership, TypeConfig, log_id,
+    Applied, Entry, LogId, Payload, SnapshotMeta, StoredMembership, TypeConfig, log_id,
     membership_from_state, membership_to_state, position,
 };
 use super::{ResultSink, Translator, damaged, durable};
-use crate::apply::State;
+use crate::apply::{Pause, State, preflight};
 use crate::command::operation::Operation;
 use crate::command::proposal::Command;
-use crate::command::{ApplyResult, DeltaTxn, Proposal, TokenChange, Txn};
+use crate::command::state::Image;
+use crate::command::{ApplyResult, Proposal, TokenChange, Txn};
 use crate::engine::Engine;
 use crate::error::StorageError;
 use crate::measure::Stopwatch;
@@ -64,6 +70,9 @@ pub struct StateMachine {
     sole: Arc<SingleMemberTracker>,
     assist: GcAssist,
     translator: Option<Arc<dyn Translator>>,
+    /// The last entry that openraft takes for applied. It is ahead of the state during a pause.
+    delivered: Option<LogPosition>,
+    pub(super) substitute: Substitute,
 }
 
 impl StateMachine {
@@ -82,6 +91,8 @@ impl StateMachine {
             sole,
             assist: GcAssist::default(),
             translator: None,
+            delivered: None,
+            substitute: Substitute::None,
         }
     }
 
@@ -95,10 +106,11 @@ impl StateMachine {
         Self { assist: GcAssist::new(quota_bytes), ..self }
     }
 
-    /// Reports that a batch is published up to `applied`, and helps GC if that is behind.
-    fn end_batch(&mut self, applied: LogPosition) {
+    /// Reports that a batch is published, and helps GC if that is behind.
+    fn end_batch(&mut self) {
+        let Some(applied) = self.state.applied() else { return };
         self.advanced(applied);
-        if self.engine.may_reclaim_block() {
+        if self.engine.is_damaged() || self.engine.may_reclaim_block() {
             return;
         }
         let steps = self.assist.steps_due(&self.state);
@@ -113,13 +125,30 @@ impl StateMachine {
         self.sink.advanced(applied);
     }
 
-    /// Applies the entry after `last`. The very first entry cannot be checked, but it is the start
-    /// of the log, since unapplied entries are never purged.
+    /// Takes the next entry from openraft, and applies it unless apply is paused.
+    fn deliver(
+        &mut self,
+        deferred: &mut DeferredReader,
+        (entry, responder): EntryResponder<TypeConfig>,
+    ) -> Result<(), StorageError> {
+        let at = position(&entry.log_id);
+        self.delivered = Some(at);
+        if !self.state.is_paused() {
+            self.apply_one(self.state.applied(), deferred.load(&self.engine, entry)?)?;
+        }
+        if let Some(responder) = responder {
+            responder.send(Applied { index: at.index });
+        }
+        Ok(())
+    }
+
+    /// Applies the entry after `last`, or pauses apply before it. The very first entry
+    /// cannot be checked, but it is the start of the log, since unapplied entries are never purged.
     pub(super) fn apply_one(
         &self,
         last: Option<LogPosition>,
-        (entry, responder): EntryResponder<TypeConfig>,
-    ) -> Result<LogPosition, StorageError> {
+        entry: Entry,
+    ) -> Result<(), StorageError> {
         let at = position(&entry.log_id);
         if let Some(last) = last.filter(|last| at.index != last.index + 1)
             && !self.engine.any_order()
@@ -137,10 +166,7 @@ impl StateMachine {
         } else {
             self.apply_payload(at, entry.payload)?;
         }
-        if let Some(responder) = responder {
-            responder.send(Applied { index: at.index });
-        }
-        Ok(at)
+        Ok(())
     }
 
     fn apply_payload(&self, at: LogPosition, payload: Payload) -> Result<(), StorageError> {
@@ -158,7 +184,8 @@ impl StateMachine {
         Ok(())
     }
 
-    /// Applies a payload, and returns its proposal with the result unless it is a no-op.
+    /// Applies a payload, and returns its proposal with the result unless it is a no-op, or apply
+    /// pauses before it.
     #[inline]
     pub(super) fn evaluate(
         &self,
@@ -191,35 +218,78 @@ impl StateMachine {
         let membership = payload.membership.as_ref().map(membership_to_state);
         let may_block = proposal.as_ref().is_some_and(|proposal| self.is_expensive(proposal));
         let apply = || {
-            if let Some(Proposal { command: Some(command), .. }) = &mut proposal
-                && let Command::DeltaTxn(encoded) = command
-            {
-                *command = Command::Txn(self.expand(at, std::mem::take(encoded))?);
+            match proposal.as_mut().map_or(Ok(None), |proposal| self.prepare(at, proposal)) {
+                Ok(None) => return self.state.apply(at, proposal.as_ref(), membership),
+                Ok(pause) => self.state.set_pause(pause),
+                Err(error)
+                    if error.is_damage()
+                        && self.engine.tolerates_damage()
+                        && self.engine.is_damaged() =>
+                {
+                    self.state.set_pause(Some(Pause::Unreadable(at)));
+                }
+                Err(error) => return Err(error),
             }
-            self.state.apply(at, proposal.as_ref(), membership)
+            Ok(None)
         };
         let result = if may_block { run_blocking(apply)? } else { apply()? };
         Ok(proposal.zip(result))
     }
 
-    /// Expands and verifies the value deltas of the entry at `at`.
-    fn expand(&self, at: LogPosition, encoded: DeltaTxn) -> Result<Txn, StorageError> {
-        encoded.check().map_err(|error| StorageError::UnknownCommand {
-            index: at.index,
-            detail: error.to_string(),
-        })?;
-        let store = self.state.store();
-        let keys = &store.measures().keys;
-        keys.delta_plain_bytes.add(encoded.plain_bytes());
-        keys.delta_encoded_bytes
-            .add(encoded.deltas.iter().map(|delta| delta.encoded_len() as u64).sum());
-        store.expand_deltas(encoded)?.ok_or_else(|| {
-            let what = format!("base of the delta in log entry {}", at.index);
-            let detail = "checksum mismatch: the stored value differs from the leader's. If other members \
-                          stop at this entry too, the leader is the damaged one: keep it running, \
-                          and read docs/disaster-recovery.md instead of the following";
-            damaged(&self.engine.directory(), &what, detail)
-        })
+    /// Expands a proposal's deltas, and reads the values that it needs. It changes no state.
+    fn prepare(
+        &self,
+        at: LogPosition,
+        proposal: &mut Proposal,
+    ) -> Result<Option<Pause>, StorageError> {
+        let Some(command) = &mut proposal.command else { return Ok(None) };
+        if let Command::DeltaTxn(txn) = command {
+            let txn = std::mem::take(txn);
+            let Some(expanded) = self.expand(at, &txn)? else {
+                if self.engine.tolerates_damage() {
+                    return Ok(Some(Pause::UnfitDelta(at, Arc::new(txn))));
+                }
+                let what = format!("base of the delta in log entry {}", at.index);
+                return Err(damaged(&self.engine.directory(), &what, "checksum mismatch"));
+            };
+            if expanded.is_lost {
+                // No client may take it for a success.
+                proposal.sequence = 0;
+            }
+            *command = Command::Txn(txn.into_txn(expanded.values));
+        }
+        preflight(&self.state, command).map(|()| None)
+    }
+
+    /// Switches to a received state. The log then begins after `floor`, or stays whole.
+    async fn install(
+        &mut self,
+        Received { incoming, parts, position: at }: Received,
+        floor: Option<LogPosition>,
+    ) -> Result<(), StorageError> {
+        // Frames of the old state must not be queued after the switch, for they would become part
+        // of the new state.
+        let old = self.state.parts();
+        run_blocking(|| old.log.retire());
+        durable(|done| self.engine.switch_behind(incoming, at, floor, done)).await?;
+        tracing::info!(term = at.term, index = at.index, "snapshot installed");
+        for change in super::revocations::between(&self.state.auth(), &parts.auth.view()) {
+            self.sink.token_changed(at, change);
+        }
+        self.state.replace(parts);
+        self.assist.reset();
+        self.taken.lock().take();
+        self.sole.changing(at.index);
+        self.sole.applied(at, || self.membership().membership().clone());
+        self.sink.installed(at);
+        Ok(())
+    }
+
+    /// The image of a snapshot with the history that `pin` holds.
+    fn image_for(&self, pin: &Pin) -> Image {
+        let mut image = self.state.parts().image();
+        image.feed.iter_mut().for_each(|feed| feed.erased = pin.compact_revision());
+        image
     }
 
     /// Whether a command may be slow to apply. It must not block Raft's tasks on the same thread.
@@ -317,8 +387,7 @@ impl StateMachine {
         // An empty state has an empty snapshot, without a position.
         let position = applied.unwrap_or_default();
         let pin = Arc::new(if must_prune { store.pin() } else { store.pin_with_held() });
-        let mut image = self.state.parts().image();
-        image.feed.iter_mut().for_each(|feed| feed.erased = pin.compact_revision());
+        let image = self.image_for(&pin);
         let is_pruned = pin.compact_revision() == image.compact_revision;
         let image: Bytes = image.encode_to_vec().into();
         *taken = Some(CachedSnapshot {
@@ -383,32 +452,28 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
     where
         S: Stream<Item = Result<EntryResponder<TypeConfig>, io::Error>> + Unpin + OptionalSend,
     {
-        let (mut next, mut last) = (entries.next().await, self.state.applied());
+        let mut next = entries.next().await;
         let mut deferred = DeferredReader::default();
         while let Some(first) = next.take() {
             // Backpressure: a slow or hung disk blocks only apply.
             self.engine.queue_space().await;
             let full_bytes = self.state.held_bytes() + BATCH_BYTES;
-            let mut load = |(entry, responder)| {
-                deferred.load(&self.engine, entry).map(|entry| (entry, responder))
-            };
-            let mut applied = self.apply_one(last, load(first?)?)?;
+            self.deliver(&mut deferred, first?)?;
             // Further entries that are ready join the batch.
             for _ in 1..BATCH_ENTRIES {
                 if !self.engine.has_queue_space() || self.state.held_bytes() > full_bytes {
                     break;
                 }
                 match entries.next().now_or_never() {
-                    Some(Some(more)) => applied = self.apply_one(Some(applied), load(more?)?)?,
+                    Some(Some(more)) => self.deliver(&mut deferred, more?)?,
                     Some(None) => {
-                        self.end_batch(applied);
+                        self.end_batch();
                         return Ok(());
                     }
                     None => break,
                 }
             }
-            self.end_batch(applied);
-            last = Some(applied);
+            self.end_batch();
             tokio::task::consume_budget().await;
             next = entries.next().await;
         }
@@ -443,22 +508,9 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
                 received.position
             )));
         }
-        let Received { incoming, parts, position: at } = *received;
-        // Frames of the old state must not be queued after the switch, for they would become part
-        // of the new state.
-        let old = self.state.parts();
-        run_blocking(|| old.log.retire());
-        durable(|done| self.engine.switch(incoming, at, done)).await?;
-        tracing::info!(term = at.term, index = at.index, "snapshot installed");
-        for change in super::revocations::between(&self.state.auth(), &parts.auth.view()) {
-            self.sink.token_changed(at, change);
-        }
-        self.state.replace(parts);
-        self.assist.reset();
-        self.taken.lock().take();
-        self.sole.changing(at.index);
-        self.sole.applied(at, || self.membership().membership().clone());
-        self.sink.installed(at);
+        self.install(*received, Some(last.unwrap_or_default())).await?;
+        self.delivered = last;
+        self.state.set_pause(None);
         Ok(())
     }
 

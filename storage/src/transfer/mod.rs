@@ -301,6 +301,13 @@ pub struct Received {
     pub(crate) position: LogPosition,
 }
 
+impl Received {
+    /// The last entry that it contains.
+    pub fn position(&self) -> LogPosition {
+        self.position
+    }
+}
+
 /// A snapshot that is being received: it writes a partial Db and rebuilds the state. All calls
 /// block, and so does dropping it, since that removes the Db.
 pub struct Receiver {
@@ -353,6 +360,11 @@ impl Receiver {
     pub fn interrupted(mut self) -> Option<Self> {
         (self.head, self.parts, self.done) = (None, Vec::new(), false);
         (self.progress.revision > 0).then_some(self)
+    }
+
+    /// Whether the last chunk has arrived.
+    pub fn is_complete(&self) -> bool {
+        self.done
     }
 
     /// How much was received.

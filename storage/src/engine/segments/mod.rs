@@ -12,11 +12,13 @@
 //!
 //! A freed frame stays in its segment until all others there are freed or moved (`reclaim.rs`).
 
+mod correct;
 mod manifest;
 mod record;
 mod recover;
 mod scrub;
 
+pub use correct::correct_flipped_bits;
 pub use record::Record;
 
 use super::Options;

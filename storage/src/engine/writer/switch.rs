@@ -22,24 +22,11 @@ impl Writer {
         self.sync()?;
         let ReadyDb { disk, states, number, slots, log_slots, unsynced, live } =
             incoming.into_ready()?;
-        let frames: Vec<LogFrame> = self
-            .shared
-            .log
-            .lock()
-            .frames
-            .iter()
-            .filter(|frame| frame.last.index > floor.index)
+        let first = floor.or(self.floor).map_or(0, |floor| floor.index + 1);
+        let frames: Vec<LogFrame> = (self.shared.log.lock().frames.iter())
+            .filter(|frame| frame.last.index >= first)
             .cloned()
             .collect();
-        let mut kept = Vec::new();
-        for frame in &frames {
-            kept.extend(
-                self.shared
-                    .read_frame(&self.disk, frame)?
-                    .into_iter()
-                    .filter(|entry| entry.position.index > floor.index),
-            );
-        }
         let old = std::mem::replace(&mut self.disk, disk);
         self.log_slots = log_slots;
         self.state_slots = slots;
@@ -48,12 +35,18 @@ impl Writer {
         if let Some(vote) = &self.vote {
             self.disk.put_meta("vote", vote)?;
         }
-        self.disk.put_meta("floor", &encode_position(floor))?;
-        self.floor = Some(floor);
+        self.floor = floor.or(self.floor);
+        if let Some(floor) = self.floor {
+            self.disk.put_meta("floor", &encode_position(floor))?;
+        }
         self.step("switch: keys copied")?;
         let state_bytes = states.values().map(FrameLocation::bytes).sum();
         self.shared.frame_bytes.store(state_bytes, Ordering::Relaxed);
-        kept.iter().try_for_each(|entry| self.append(entry))?;
+        for frame in &frames {
+            let entries = self.shared.read_frame(&old, frame)?;
+            let mut kept = entries.iter().filter(|entry| entry.position.index >= first);
+            kept.try_for_each(|entry| self.append(entry))?;
+        }
         self.flush_packed()?;
         self.step("switch: log copied")?;
         self.renew_journal()?;
@@ -67,7 +60,7 @@ impl Writer {
             Arc::clone(&self.disk),
             Some(states),
             std::mem::take(&mut self.framed),
-            Some(floor),
+            floor,
         );
         self.shared.directory.format().finish_conversion(self.shared.directory.path());
         self.step("switch: done")?;
