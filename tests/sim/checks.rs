@@ -92,6 +92,14 @@ pub async fn write(seat: usize) -> Result<(), String> {
     .await
 }
 
+/// Has a member read all of its state.
+pub async fn hash(seat: usize) -> Result<(), String> {
+    request(seat, REQUEST_TIMEOUT, async |mut client| {
+        client.maintenance.hash_kv(HashKvRequest { revision: 0 }).await.map(drop)
+    })
+    .await
+}
+
 /// The snapshot file of a member's applied state.
 pub async fn snapshot(seat: usize) -> Result<Vec<u8>, String> {
     request(seat, REQUEST_TIMEOUT, async |mut client| {

@@ -7,6 +7,7 @@
 //! world        what a seed chooses: members, links, disks, flags, load, kinds of faults
 //! cluster      the members' processes, and which of them may exit
 //! faults       injecting and healing
+//! damage       damaged files, reads and messages; reported health
 //! membership   an operator who adds, removes and replaces members
 //! leases       long leases with reused ids, across faults and leader transfers
 //! locks        clients of Lock and Election that cancel and retry; mutual exclusion
@@ -19,6 +20,7 @@
 mod backup;
 mod checks;
 mod cluster;
+mod damage;
 mod elections;
 mod faults;
 mod leases;

@@ -24,7 +24,7 @@ const FIXED_SEEDS: [u64; 4] = [13, 1003, 1010, 1015];
 const COVERAGE_SEEDS_MIN: usize = 300;
 
 /// The flags that are left out for a server that lacks them.
-const OPTIONAL_FLAGS: [&str; 2] = ["--rusd-compression", "--rusd-storage-format"];
+const OPTIONAL_FLAGS: [&str; 3] = ["--rusd-repair", "--rusd-compression", "--rusd-storage-format"];
 
 /// The rare paths, each with a phrase of the timeline that shows it.
 const RARE_PATHS: &[(&str, &str)] = &[
@@ -45,6 +45,8 @@ const RARE_PATHS: &[(&str, &str)] = &[
     ("snapshot installed", "snapshot installed"),
     ("leader without a quorum", "stepped down to follower since quorum is not active"),
     ("read retried", "waiting for ReadIndex response took too long"),
+    ("state repaired", "repaired the state"),
+    ("member rejoined", "rejoining the cluster under a new ID"),
     ("storage failure", "storage failed"),
     ("journal failure", "journal write failed"),
     ("NOSPACE alarm", "no space for further writes"),

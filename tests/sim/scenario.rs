@@ -4,7 +4,7 @@
 use crate::backup::Backup;
 use crate::cluster::{Cluster, client_url};
 use crate::world::World;
-use crate::{checks, elections, faults, locks, membership, transfers};
+use crate::{checks, damage, elections, faults, locks, membership, transfers};
 use futures::future::OptionFuture;
 use rand::SeedableRng;
 use rand::rngs::StdRng;
@@ -26,6 +26,11 @@ pub fn run(seed: u64, unknown_flags: &str) -> bool {
     let mut random = StdRng::seed_from_u64(seed);
     let mut world = World::draw(&mut random);
     let backup = Backup::add_to(&mut world, seed, unknown_flags);
+    // Not drawn, so that the other seeds keep their runs.
+    world.has_damage = seed % 3 == 2 && world.members >= 3;
+    if world.has_damage {
+        world.changes.clear();
+    }
     world.describe();
     describe_host();
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
@@ -89,11 +94,15 @@ async fn drive(cluster: &Cluster, backup: Option<&Backup>, seed: u64) {
 async fn episodes(cluster: &Cluster, shared: &Shared) {
     let world = &cluster.world;
     let started = Instant::now();
+    // A third replacement in a day would end all repairs.
+    let mut damage_episodes = 0..if world.has_damage { 2 } else { 0 };
     while started.elapsed() < world.duration && !cluster.has_violations() {
         // Load costs real time, so it is mostly light.
         shared.pause_millis.store(cluster.pick(&[20, 150, 150, 500]), Ordering::Relaxed);
         cluster.pause(3).await;
-        if !world.changes.is_empty() && cluster.chance(0.4) {
+        if world.has_damage && cluster.chance(0.7) && damage_episodes.next().is_some() {
+            damage::episode(cluster).await;
+        } else if !world.changes.is_empty() && cluster.chance(0.4) {
             change_membership(cluster).await;
         } else if cluster.members().len() >= 3 && cluster.chance(0.04) {
             transfers::interrupt(cluster).await;

@@ -33,6 +33,8 @@ pub struct World {
     pub load: Load,
     pub faults: Vec<Fault>,
     pub changes: Vec<Change>,
+    /// Whether there are episodes of damage, from which members recover by themselves.
+    pub has_damage: bool,
     /// Whether faults begin before the cluster has bootstrapped.
     pub has_early_faults: bool,
     /// The leader transfer before the first episode, if there is one.
@@ -105,6 +107,7 @@ impl World {
             faults: subset(random, faults::FAULTS),
             changes,
             has_early_faults: random.random_bool(0.15),
+            has_damage: false,
             slow_transfer: None,
             duration: Duration::from_secs(random.random_range(15..45)),
         };
@@ -180,6 +183,9 @@ pub fn draw_member_flags(world: &World, random: &mut StdRng) -> Vec<String> {
         format!("--rusd-storage-format={format}"),
         format!("--initial-election-tick-advance={}", random.random_bool(0.7)),
     ];
+    if world.has_damage {
+        flags.push("--rusd-repair=rejoin".into());
+    }
     if world.has_mixed_timeouts {
         flags.push(format!("--election-timeout={}", pick(random, &MIXED_ELECTION_MILLIS)));
     }

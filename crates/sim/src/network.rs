@@ -149,11 +149,18 @@ impl Network {
         self.links.get(&(from, to)).copied().unwrap_or_default()
     }
 
-    fn send(&mut self, now: Nanos, id: SocketId, segment: Segment) {
+    fn send(&mut self, now: Nanos, id: SocketId, mut segment: Segment) {
         let (from, to) = (self.ends[&id].host, self.ends[&id].peer);
         let link = self.link(from, to);
         let mut sent = now;
-        if let Segment::Event(SocketEvent::Data(bytes)) = &segment {
+        if let Segment::Event(SocketEvent::Data(bytes)) = &mut segment {
+            if link.flips_per_mille > 0
+                && !bytes.is_empty()
+                && self.random.random_ratio(link.flips_per_mille, 1000)
+            {
+                let bit = self.random.random_range(0..bytes.len() * 8);
+                bytes[bit / 8] ^= 1 << (bit % 8);
+            }
             let duration = (bytes.len() as u64 * SECOND).checked_div(link.bytes_per_sec);
             let busy_until = self.busy_until.entry((from, to)).or_default();
             sent = now.max(*busy_until) + duration.unwrap_or(0);
@@ -253,6 +260,7 @@ mod tests {
         jitter: 0,
         bytes_per_sec: 0,
         loss_percent: 0,
+        flips_per_mille: 0,
         is_cut: false,
         is_filtered: false,
     };

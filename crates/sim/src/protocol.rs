@@ -66,6 +66,8 @@ pub enum DiskFault {
     SyncErrors,
     /// Writes fail with `EIO`.
     WriteErrors,
+    /// Reads at an offset fail with `EIO`.
+    ReadErrors,
     /// The files can't grow beyond their present total size.
     Full,
 }
@@ -81,6 +83,8 @@ pub struct Link {
     pub bytes_per_sec: u64,
     /// How many segments are lost and must be sent again, in percent.
     pub loss_percent: u32,
+    /// In how many of a thousand segments a bit flips, unnoticed by TCP.
+    pub flips_per_mille: u32,
     /// All packets in this direction are dropped, including acknowledgements.
     pub is_cut: bool,
     /// Connections that were dialed in this direction carry nothing, as behind a firewall.

@@ -73,6 +73,10 @@ impl Files {
         self.disk.fault == Some(DiskFault::Hung)
     }
 
+    pub fn fails_reads(&self) -> bool {
+        self.disk.fault == Some(DiskFault::ReadErrors)
+    }
+
     pub fn free_bytes(&self) -> u64 {
         self.limit_bytes
             .map_or(CAPACITY_BYTES / 2, |limit| limit.saturating_sub(used_bytes(".".as_ref())))

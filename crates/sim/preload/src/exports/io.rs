@@ -79,6 +79,14 @@ unsafe extern "C" fn pwrite64(fd: c_int, buffer: *const u8, bytes: usize, offset
 }
 
 #[unsafe(no_mangle)]
+unsafe extern "C" fn pread64(fd: c_int, buffer: *mut u8, bytes: usize, offset: i64) -> isize {
+    if kernel::try_with(|kernel| kernel.files.fails_reads()) == Some(true) {
+        return to_c(Err(libc::EIO));
+    }
+    to_c(unsafe { real!(libc::SYS_pread64, fd, buffer, bytes, offset) })
+}
+
+#[unsafe(no_mangle)]
 unsafe extern "C" fn send(fd: c_int, buffer: *const u8, bytes: usize, _: c_int) -> isize {
     unsafe { write(fd, buffer, bytes) }
 }
