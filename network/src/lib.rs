@@ -47,6 +47,7 @@ pub use metrics::PeerMetrics;
 pub use peer_admission::{Fenced, MembershipView};
 pub use service::{LocalMember, Service};
 pub use timeouts::Timeouts;
+pub use transfer::fetch_state;
 pub use voting::UNJOINED_VOTER;
 
 /// Descriptors of `rusd.peer`, for gRPC reflection.

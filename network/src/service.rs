@@ -4,7 +4,7 @@
 use crate::append_window::AppendWindow;
 use crate::channel::{PeerLinks, TrafficClass};
 use crate::inbound_traffic::InboundMeter;
-use crate::membership::{self, Acknowledged, FencingReason, Rejection, Verdict};
+use crate::membership::{self, Acknowledged, FencingReason, MemberBinding, Rejection, Verdict};
 use crate::pb::raft_internal_server::{RaftInternal, RaftInternalServer};
 use crate::peer_admission::{self, LogRateLimiter};
 use crate::timeouts::BACKLOG_TIMEOUT;
@@ -19,6 +19,7 @@ use rusd_storage::command::{is_intact, state};
 use rusd_storage::engine::Engine;
 use rusd_storage::raft::types::{TypeConfig, Vote};
 use rusd_storage::raft::{LeaderLogClaim, LogStore};
+use rusd_storage::transfer::Outgoing;
 use rusd_storage::types::LogPosition;
 use std::pin::Pin;
 use std::sync::Arc;
@@ -55,6 +56,18 @@ pub trait LocalMember: Send + Sync + 'static {
     fn describe(&self) -> pb::DescribeResponse;
     /// Takes a follower's report on continuous backup, and returns what this member has uploaded.
     fn backup(&self, report: pb::BackupReport) -> pb::BackupProgress;
+    /// Returns the state for a peer's repair, if it is intact and has reached that entry.
+    async fn donate(&self, min_index: u64) -> Option<Outgoing>;
+    /// Returns a key's value at a revision.
+    async fn read_value(&self, request: pb::ReadValueRequest) -> pb::ReadValueResponse;
+    /// Starts a hash comparison. Returns whether this member would repair a difference.
+    async fn compare_state(&self) -> bool;
+    /// Replaces member `old`, if this member is the leader.
+    async fn replace(
+        &self,
+        old: u64,
+        request: pb::ReplaceRequest,
+    ) -> Result<pb::ReplaceResponse, Status>;
     /// Renews leases and returns their remaining TTLs, if this member is the leader.
     async fn leases(
         &self,
@@ -134,6 +147,16 @@ impl ServiceState {
         };
         self.check_admission(&caller)?;
         Ok(caller)
+    }
+
+    /// Admits only a data dir that has joined this history. A caller without a state cannot tell
+    /// histories apart itself.
+    fn admit_joined<T>(&self, request: &Request<T>) -> Result<Caller, Status> {
+        let caller = self.admit(request)?;
+        match self.links.roster.record(caller.member_id) {
+            MemberBinding::Member(bound @ 1..) if bound == caller.data_dir_id => Ok(caller),
+            _ => Err(Status::permission_denied("this data dir has not joined the cluster")),
+        }
     }
 
     fn check_admission(&self, caller: &Caller) -> Result<(), Status> {
@@ -414,6 +437,7 @@ impl StreamAdmission {
 impl RaftInternal for Service {
     type AppendEntriesStream = ResponseStream<pb::AppendResponse>;
     type ForwardStream = ResponseStream<pb::ForwardResponse>;
+    type FetchStateStream = ResponseStream<pb::SnapshotPart>;
     type TunnelStream = ResponseStream<pb::TunnelData>;
 
     async fn append_entries(
@@ -688,6 +712,47 @@ impl RaftInternal for Service {
     ) -> Result<Response<pb::ChangeMemberResponse>, Status> {
         self.0.admit(&request)?;
         Ok(Response::new(self.0.local.change_member(request.into_inner()).await))
+    }
+
+    async fn fetch_state(
+        &self,
+        request: Request<pb::FetchStateRequest>,
+    ) -> Result<Response<Self::FetchStateStream>, Status> {
+        self.0.admit_joined(&request)?;
+        let state = self.0.local.donate(request.into_inner().min_index).await;
+        let state = state.ok_or_else(|| fatal("the donor's state is damaged or too old"))?;
+        Ok(Response::new(transfer::donate(state)))
+    }
+
+    async fn read_value(
+        &self,
+        request: Request<pb::ReadValueRequest>,
+    ) -> Result<Response<pb::ReadValueResponse>, Status> {
+        self.0.admit(&request)?;
+        Ok(Response::new(self.0.local.read_value(request.into_inner()).await))
+    }
+
+    async fn compare_state(
+        &self,
+        request: Request<pb::CompareStateRequest>,
+    ) -> Result<Response<pb::CompareStateResponse>, Status> {
+        self.0.admit(&request)?;
+        let would_repair = self.0.local.compare_state().await;
+        Ok(Response::new(pb::CompareStateResponse { would_repair }))
+    }
+
+    async fn replace(
+        &self,
+        request: Request<pb::ReplaceRequest>,
+    ) -> Result<Response<pb::ReplaceResponse>, Status> {
+        // An interrupted replacement may have removed the caller already.
+        let removed = Caller::from_metadata(request.metadata()).filter(|caller| {
+            let record = self.0.links.roster.record(caller.member_id);
+            request.get_ref().new_id != 0
+                && membership::admit(&self.0.links.me(), caller, record) == Verdict::Removed
+        });
+        let caller = removed.map_or_else(|| self.0.admit_joined(&request), Ok)?;
+        Ok(Response::new(self.0.local.replace(caller.member_id, request.into_inner()).await?))
     }
 
     async fn lease_forward(

@@ -47,6 +47,7 @@ use rusd_server::limits::Limiter;
 use rusd_server::members::Members;
 use rusd_server::overview::PeerStatusCache;
 use rusd_server::peers::{PeerHandler, RemoteLeases, StateRoster};
+use rusd_server::repair::{Repair, StartupRepair};
 use rusd_server::requests::RequestMetrics;
 use rusd_server::requests::propose::Proposer;
 use rusd_server::requests::quota::Quota;
@@ -235,22 +236,37 @@ pub async fn assemble(
     Ok((api, committed, canary))
 }
 
+/// Determines this member's identity. One that was rolled back may get a new one.
+pub async fn identify(
+    config: &Config,
+    dialer: &Dialer,
+    progress: &StartupProgress,
+) -> Result<StoredIdentity, BootError> {
+    let identified = bootstrap::identify(config, dialer).await;
+    let waiting = |reason| progress.bootstrap_wait(reason);
+    if let Err(BootstrapError::RolledBack(_)) = &identified
+        && let Ok(Some(old)) = rusd_identity::load(&bootstrap::member_dir(config))
+        && let Some(new) =
+            StartupRepair::new(config, &old, dialer, &waiting).after_rollback().await?
+    {
+        return Ok(new);
+    }
+    Ok(identified?)
+}
+
 /// The first stage: opens the store, and confirms this member's identity.
 async fn open(
     config: &Config,
-    InitialState { mut stored, store }: InitialState,
+    initial_state: InitialState,
     dialer: &Dialer,
     results: &Arc<ResultDispatcher>,
     stop: &CancellationToken,
     progress: &StartupProgress,
 ) -> Result<(StoredIdentity, OpenedStore), BootError> {
-    let (mut options, results) = (store_options(config), results.clone());
-    options.engine.progress = progress.opening.clone();
-    let forced = config.force_new_cluster.then_some(stored.member_id);
-    let opening = tokio::task::spawn_blocking(move || store.open(options, results, forced));
+    let opening = open_or_repair(config, initial_state, dialer, results, progress);
     // Nothing was acknowledged since startup, so the process may exit in the middle, as if killed.
-    let opened = stop.run_until_cancelled(opening).await.ok_or(BootError::Stopped)?;
-    let mut opened = opened.map_err(|error| BootError::Threads(std::io::Error::other(error)))??;
+    let (mut stored, mut opened) =
+        stop.run_until_cancelled(opening).await.ok_or(BootError::Stopped)??;
     if config.wal_dir.is_some() {
         raft::run_blocking(|| TakeOver::new(config).finish_wal_dir(&stored));
     }
@@ -269,6 +285,40 @@ async fn open(
         stored = joining;
     }
     Ok((stored, opened))
+}
+
+/// Opens the store. A repair may give the member a new identity.
+async fn open_or_repair(
+    config: &Config,
+    InitialState { mut stored, mut store }: InitialState,
+    dialer: &Dialer,
+    results: &Arc<ResultDispatcher>,
+    progress: &StartupProgress,
+) -> Result<(StoredIdentity, OpenedStore), BootError> {
+    let options = || {
+        let mut options = store_options(config);
+        options.engine.progress = progress.opening.clone();
+        options
+    };
+    let waiting = |reason| progress.bootstrap_wait(reason);
+    let may_repair = matches!(store, StoreSource::Directory(_)) && !config.canary;
+    if may_repair {
+        let successor = StartupRepair::new(config, &stored, dialer, &waiting).resume().await?;
+        stored = successor.unwrap_or(stored);
+    }
+    loop {
+        let forced = config.force_new_cluster.then_some(stored.member_id);
+        let (for_open, results) = (options(), results.clone());
+        let opening = tokio::task::spawn_blocking(move || store.open(for_open, results, forced));
+        match opening.await.map_err(|error| BootError::Threads(std::io::Error::other(error)))? {
+            Err(BootError::Storage(error)) if may_repair => {
+                let repair = StartupRepair::new(config, &stored, dialer, &waiting);
+                stored = repair.repair(error, options()).await?;
+            }
+            opened => return Ok((stored, opened?)),
+        }
+        store = StoreSource::Directory(bootstrap::member_dir(config));
+    }
 }
 
 /// Whether this member has neither voted nor applied an entry.
@@ -338,6 +388,8 @@ pub async fn start_consensus(
         state_machine = state_machine.with_translator(opened.clone());
         results.follow_etcd();
         verdict = Some(opened);
+    } else {
+        engine.tolerate_damage();
     }
     let consensus = Consensus::start(
         &config,
@@ -379,6 +431,7 @@ pub async fn start_consensus(
         identity,
         measures: engine.measures(),
         requests,
+        repair: Repair::new(&engine),
         limits: Limiter::new(state.clone()),
         state,
         engine,
@@ -397,7 +450,7 @@ pub async fn start_consensus(
         peer_status: PeerStatusCache::new(rusd_frontend::metrics::render_for_checks),
     });
     leadership.set_server(&server);
-    tasks::for_consensus(&server, forwarding);
+    tasks::for_consensus(&server, forwarding, stored.founders.clone());
     let handlers = PeerHandler::new(server.clone(), leases.clone());
     let raft = server.consensus.raft().clone();
     let service = Service::new(links, raft, handlers, server.engine.clone(), log);

@@ -282,11 +282,12 @@ async fn run_member(
                 store: StoreSource::TakenOver(Box::new(ready)),
             });
         }
+        rusd_server::repair::finish_replacement(&config)?;
         let taking_over = take_over(&config, &secured.dialer, &peer, &progress);
         progress.during(StartupPhase::TakingOver, taking_over).await?;
         let store = StoreSource::Directory(bootstrap::member_dir(&config));
         let stored = progress
-            .during(StartupPhase::Identity, bootstrap::identify(&config, &secured.dialer))
+            .during(StartupPhase::Identity, assemble::identify(&config, &secured.dialer, &progress))
             .await?;
         Ok::<_, BootError>(InitialState { stored, store })
     };

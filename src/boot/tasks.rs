@@ -90,8 +90,13 @@ impl TaskGroup<'_> {
 }
 
 /// Starts the tasks that consensus needs: they track openraft's state and the peers, and add what
-/// openraft lacks. `forwarding` sends proposals to the leader.
-pub fn for_consensus(server: &Arc<Server>, forwarding: BoxFuture<'static, ()>) {
+/// openraft lacks. `forwarding` sends proposals to the leader. `known` are the members in the
+/// identity file.
+pub fn for_consensus(
+    server: &Arc<Server>,
+    forwarding: BoxFuture<'static, ()>,
+    known: Vec<InitialMember>,
+) {
     let (consensus, liveness) = (&server.consensus, server.members.presence());
     let group = TaskGroup { runtime: &Handle::current(), end: consensus.stopping() };
     group.start("raft status", |_| consensus.clone().track_metrics());
@@ -133,6 +138,9 @@ pub fn for_consensus(server: &Arc<Server>, forwarding: BoxFuture<'static, ()>) {
     group.start_background("history conflicts", server, |server| {
         Box::pin(peer_diagnosis::log_conflicts(server))
     });
+    let member = server.clone();
+    group
+        .start_cancellable("repair", async move { rusd_server::repair::run(&member, known).await });
     group.start_background("delta purging", server, |server| Box::pin(delta_purging::run(server)));
 }
 
@@ -175,6 +183,7 @@ pub fn for_clients(api: &Api, client_runtime: &Handle, end: &CancellationToken) 
         };
         hub.confirm_starts(barrier).await
     });
+    watches.start_cancellable("damaged state", api.clone().follow_condition());
     let api = api.clone();
     watches.start_cancellable("recent metrics", async move {
         recent::run_sampler(&api.metrics, &api.server, &api.hub).await

@@ -228,6 +228,7 @@ fn prepare(config: &Config, flags: &[String]) -> Result<(), String> {
     }
     pod_snapshots::restore_staged(&config.data_dir, flags)
         .map_err(|error| format!("failed to delete the staged snapshot: {error}"))?;
+    rusd_server::repair::finish_replacement(config).map_err(|error| error.to_string())?;
     set_aside_removed(config)?;
     if has_data(config) { Ok(()) } else { ensure_membership(config, flags) }
 }

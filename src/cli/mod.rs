@@ -33,6 +33,7 @@ mod proxy;
 mod records;
 #[cfg(test)]
 mod reference;
+mod rejoin;
 mod restore;
 mod restore_point;
 mod snapshot;
@@ -61,6 +62,7 @@ const SUBCOMMANDS: &[Subcommand] = &[
     (dev::command, dev::run),
     (ctl::command, ctl::run),
     (doctor::command, doctor::run),
+    (rejoin::command, rejoin::run),
     (check_takeover::command, check_takeover::run),
     (snapshot::command, snapshot::run),
     (utl::command, utl::run),

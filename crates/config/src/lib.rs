@@ -48,6 +48,7 @@ pub use retention::Retention;
 pub use rotation::{Rotation, RotationError};
 pub use security::{AutoTls, Security, SideTls, pair};
 pub use spans::TracingConfig;
+pub use storage::RepairMode;
 pub use store_url::{StoreAccess, StoreUrl, StoreUrlError};
 pub use ui::{UiAccess, UiConfig};
 
@@ -224,6 +225,8 @@ pub struct Config {
     pub compression: Option<Compression>,
     /// `--rusd-storage-format`, if it was given.
     pub storage_format: Option<StorageFormat>,
+    /// `--rusd-repair`; see [`Self::repair_mode`].
+    pub repair: RepairMode,
     /// Whether to retain extra log for a member that is briefly unreachable. An explicit
     /// `--snapshot-catchup-entries` turns that off.
     pub retains_log_for_absent: bool,
@@ -308,6 +311,7 @@ impl Config {
             join_existing: flags.text("initial-cluster-state") == "existing",
             is_orchestrated: false,
             is_embedded: false,
+            repair: storage::repair(flags),
             force_new_cluster: flags.boolean("force-new-cluster"),
             corrupt_check_time: flags.duration("corrupt-check-time"),
             compact_hash_check_time: flags.duration("compact-hash-check-time"),

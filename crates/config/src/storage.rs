@@ -1,7 +1,37 @@
-//! The two flags that choose the storage format.
+//! The flags that choose the storage format, and what is repaired.
 
-use super::{ConfigError, Flags};
+use super::{Config, ConfigError, Flags};
 use rusd_storage::engine::{Compression, StorageFormat};
+
+/// What a member repairs without an operator.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum RepairMode {
+    /// Nothing.
+    Off,
+    /// Its state.
+    State,
+    /// Also its log and vote, by rejoining under a new id.
+    All,
+}
+
+impl Config {
+    /// The mode in effect. A pod has no operator at hand, and a canary no peer that runs rusd.
+    pub fn repair_mode(&self) -> RepairMode {
+        match self.repair {
+            _ if self.canary => RepairMode::Off,
+            RepairMode::State if self.is_orchestrated => RepairMode::All,
+            mode => mode,
+        }
+    }
+}
+
+pub fn repair(flags: &Flags) -> RepairMode {
+    match flags.text("rusd-repair") {
+        "off" => RepairMode::Off,
+        "rejoin" => RepairMode::All,
+        _ => RepairMode::State,
+    }
+}
 
 pub fn compression(flags: &Flags) -> Option<Compression> {
     match flags.text("rusd-compression") {

@@ -27,6 +27,7 @@ impl CheckContext<'_> {
             member_checks::stalls(self),
             self.down(),
             member_checks::alarms(self),
+            super::damage_checks::findings(self),
             self.inconsistencies(),
             super::canary_checks::findings(self),
             self.lagging(),

@@ -13,6 +13,7 @@ mod cluster;
 #[allow(missing_docs)]
 mod continuous;
 mod continuous_checks;
+mod damage_checks;
 mod etcd_quota;
 mod findings;
 #[allow(missing_docs)]

@@ -100,6 +100,12 @@ pub struct Member {
     pub last_scrub: Option<i64>,
     /// Whether the latest pass has left a file damaged or unread; `None` without a scrub.
     pub is_scrub_failing: Option<bool>,
+    /// The condition of its state, if that is damaged.
+    pub damage: Option<String>,
+    /// How much of a peer's state it has fetched.
+    pub repair_percent: Option<u64>,
+    /// How often it was repaired in the last 24 hours.
+    pub recent_repairs: Option<u64>,
     /// Its view of the continuous backup; `None` if it has none.
     pub continuous_backup: Option<ContinuousBackup>,
     /// Its verdict, if it is a canary.
@@ -180,6 +186,10 @@ impl Member {
         self.last_scrub =
             page.metric("rusd_scrub_last_pass").map(|at| at as i64).filter(|at| *at > 0);
         self.is_scrub_failing = size("rusd_scrub_failing").map(|failing| failing > 0);
+        self.damage = page.labels("rusd_damaged", "condition").next().map(String::from);
+        let progress = page.metric("rusd_repair_progress_ratio").filter(|_| self.damage.is_some());
+        self.repair_percent = progress.map(|ratio| (ratio * 100.0) as u64);
+        self.recent_repairs = size("rusd_recent_repairs");
         self.is_backup_failing = size("rusd_backup_failing").map(|failing| failing > 0);
         self.continuous_backup = ContinuousBackup::read(page);
         let labels = |name| page.labels("rusd_certificate_problem", name).map(str::to_owned);

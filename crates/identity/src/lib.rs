@@ -16,6 +16,7 @@ pub mod fenced;
 pub mod ignored_flags;
 mod initial_cluster;
 pub mod remote;
+pub mod repair_record;
 
 use rand::Rng;
 use rusd_config::text::os_error_text;

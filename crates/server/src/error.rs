@@ -81,6 +81,9 @@ pub enum Error {
     /// A canary has stopped serving, with its verdict.
     #[error("{0}")]
     CanaryStopped(String),
+    /// This member's state is damaged, and another member must serve the request.
+    #[error("the state is damaged")]
+    Damaged,
     /// A downgrade cannot start.
     #[error(transparent)]
     Downgrade(#[from] DowngradeError),

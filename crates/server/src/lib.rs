@@ -17,6 +17,7 @@ pub mod members;
 pub mod overview;
 pub mod peers;
 pub mod prefix_stats;
+pub mod repair;
 pub mod requests;
 pub mod status;
 pub mod verdict;
@@ -56,6 +57,8 @@ pub struct Server {
     pub read: requests::read::ReadIndex,
     /// Whether this member has verified that it is corrupt, and so must reject reads.
     pub local_corruption: background::corruption::LocalCorruption,
+    /// The condition of the state, and its repair.
+    pub repair: repair::Repair,
     /// Executes membership changes.
     pub members: Arc<members::Members>,
     /// Backup metrics.

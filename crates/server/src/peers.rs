@@ -5,7 +5,7 @@ use crate::background::{corruption, disk_alarm, slow_disk};
 use crate::consensus::Consensus;
 use crate::consensus::commit_stall::Stall;
 use crate::leases::{LeaderLeases, RenewWait, TimeToLive};
-use crate::{Error, Server, overview};
+use crate::{Error, Server, overview, repair};
 use futures::future::BoxFuture;
 use parking_lot::RwLock;
 use rusd_config::names::ETCD_VERSION;
@@ -187,7 +187,9 @@ impl LocalMember for PeerHandler {
             disk_is_slow: slow_disk::is_slow(
                 &self.server.engine,
                 self.server.config.election_timeout,
-            ),
+            ) || !self.server.repair.condition().is_serving(),
+            is_damaged: repair::is_damaged(&self.server),
+            revision: self.server.state.store().revision(),
             etcd_version: ETCD_VERSION.into(),
             disk_is_low: self.server.engine.is_low(),
             origin: self.server.consensus.links().roster.caller().origin.number(),
@@ -196,7 +198,31 @@ impl LocalMember for PeerHandler {
     }
 
     async fn hash(&self, request: pb::HashQuestion) -> pb::HashAnswer {
+        if repair::is_damaged(&self.server) {
+            return pb::HashAnswer::default();
+        }
         corruption::serve_hash(&self.server.state, request).await
+    }
+
+    async fn donate(&self, min_index: u64) -> Option<rusd_storage::transfer::Outgoing> {
+        repair::serve_state(&self.server, min_index).await
+    }
+
+    async fn read_value(&self, request: pb::ReadValueRequest) -> pb::ReadValueResponse {
+        let value = repair::serve_value(&self.server, request).await.unwrap_or_default();
+        pb::ReadValueResponse { value }
+    }
+
+    async fn compare_state(&self) -> bool {
+        repair::suspect(&self.server).await
+    }
+
+    async fn replace(
+        &self,
+        old: u64,
+        request: pb::ReplaceRequest,
+    ) -> Result<pb::ReplaceResponse, Status> {
+        repair::serve_replace(&self.server, old, request).await
     }
 
     fn describe(&self) -> pb::DescribeResponse {

@@ -64,6 +64,8 @@ pub(crate) fn entry(error: &Error) -> Option<(Code, &'static str)> {
             (Code::FailedPrecondition, "etcdserver: rpc not supported for learner")
         }
         Error::Downgrade(why) => downgrade_error(*why),
+        Error::Damaged => (Code::Unavailable, "etcdserver: this member's data is damaged"),
+        Error::Storage(error) if error.is_damage() => return entry(&Error::Damaged),
         Error::Login(_) | Error::Storage(_) | Error::CanaryStopped(_) => return None,
     })
 }

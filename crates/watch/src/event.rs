@@ -100,7 +100,7 @@ pub fn load_previous(events: &[Arc<Event>], history: &dyn History) {
             .into_iter()
             .zip(values)
             .for_each(|(event, previous)| event.set_previous(previous)),
-        // The events are sent without previous values, as if those had been compacted.
+        // The stream sees that the events still lack them, and ends.
         Err(error) => error!(%error, "watch: failed to read previous values"),
     }
 }

@@ -128,6 +128,11 @@ impl WatchStream {
         }
     }
 
+    /// Resolves when the stream must end, because this member cannot read its events.
+    pub fn failed(&self) -> impl Future<Output = ()> + use<> {
+        self.stream_queue.failed.clone().cancelled_owned()
+    }
+
     /// Starts a watch and returns its id, or queues a rejection. The create response precedes all
     /// events of the watch.
     pub fn create(&mut self, create: CreateRequest) -> Option<i64> {

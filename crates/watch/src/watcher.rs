@@ -192,6 +192,8 @@ pub struct StreamQueue {
     events: AtomicUsize,
     /// Whether a watcher is blocked on this queue.
     pub(super) blocked: AtomicBool,
+    /// Cancelled when the stream must end, because its events cannot be read.
+    pub(super) failed: tokio_util::sync::CancellationToken,
     /// Memory budget for the events of all streams. Above it, only an empty queue accepts an item.
     budget: Arc<EventBudget>,
 }
@@ -211,6 +213,7 @@ impl StreamQueue {
             bytes: AtomicUsize::new(0),
             events: AtomicUsize::new(0),
             blocked: AtomicBool::new(false),
+            failed: Default::default(),
             budget,
         };
         (Arc::new(stream_queue), receiver)

@@ -442,6 +442,12 @@ pub struct PingResponse {
     #[prost(fixed64, tag = "7")]
     pub clock_millis: u64,
     /// Older releases omit the following.
+    ///
+    /// its state must not be copied or compared with
+    #[prost(bool, tag = "10")]
+    pub is_damaged: bool,
+    #[prost(int64, tag = "11")]
+    pub revision: i64,
     #[prost(message, optional, tag = "20")]
     pub inflow: ::core::option::Option<Inflow>,
     #[prost(message, optional, tag = "21")]
@@ -471,6 +477,50 @@ pub struct DiskSpace {
     /// this member's NOSPACE alarm, if it has one, is not for the quota
     #[prost(bool, tag = "3")]
     pub explains_alarm: bool,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct FetchStateRequest {
+    #[prost(uint64, tag = "1")]
+    pub min_index: u64,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ReadValueRequest {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub key: ::prost::bytes::Bytes,
+    #[prost(int64, tag = "2")]
+    pub revision: i64,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ReadValueResponse {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub value: ::prost::bytes::Bytes,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct CompareStateRequest {}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct CompareStateResponse {
+    #[prost(bool, tag = "1")]
+    pub would_repair: bool,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ReplaceRequest {
+    /// 0 only asks whether the leader would do it
+    #[prost(fixed64, tag = "1")]
+    pub new_id: u64,
+    #[prost(string, repeated, tag = "2")]
+    pub peer_urls: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(bool, tag = "3")]
+    pub is_learner: bool,
+    /// from the response to that question
+    #[prost(fixed64, tag = "4")]
+    pub incarnation: u64,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ReplaceResponse {
+    #[prost(message, repeated, tag = "1")]
+    pub members: ::prost::alloc::vec::Vec<::rusd_storage::command::MemberRecord>,
+    #[prost(fixed64, tag = "2")]
+    pub incarnation: u64,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct HashQuestion {
@@ -1257,6 +1307,107 @@ pub mod raft_internal_client {
                 .insert(GrpcMethod::new("rusd.peer.RaftInternal", "Backup"));
             self.inner.unary(req, path, codec).await
         }
+        /// Repair; older releases lack these.
+        /// Sends the state to a member whose own is damaged. The head has only the sizes.
+        pub async fn fetch_state(
+            &mut self,
+            request: impl tonic::IntoRequest<super::FetchStateRequest>,
+        ) -> std::result::Result<
+            tonic::Response<tonic::codec::Streaming<super::SnapshotPart>>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::checksum::SealedCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/rusd.peer.RaftInternal/FetchState",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("rusd.peer.RaftInternal", "FetchState"));
+            self.inner.server_streaming(req, path, codec).await
+        }
+        /// Returns a key's value at a revision, for a member on which a delta does not fit.
+        pub async fn read_value(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ReadValueRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ReadValueResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::checksum::SealedCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/rusd.peer.RaftInternal/ReadValue",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("rusd.peer.RaftInternal", "ReadValue"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Asks a member whose hash differs to compare it with its peers' itself.
+        pub async fn compare_state(
+            &mut self,
+            request: impl tonic::IntoRequest<super::CompareStateRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::CompareStateResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::checksum::SealedCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/rusd.peer.RaftInternal/CompareState",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("rusd.peer.RaftInternal", "CompareState"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Asks the leader to replace the caller, whose log is damaged, by a new member.
+        pub async fn replace(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ReplaceRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ReplaceResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::checksum::SealedCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/rusd.peer.RaftInternal/Replace",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("rusd.peer.RaftInternal", "Replace"));
+            self.inner.unary(req, path, codec).await
+        }
     }
 }
 /// Generated server implementations.
@@ -1400,6 +1551,39 @@ pub mod raft_internal_server {
             &self,
             request: tonic::Request<super::BackupReport>,
         ) -> std::result::Result<tonic::Response<super::BackupProgress>, tonic::Status>;
+        /// Server streaming response type for the FetchState method.
+        type FetchStateStream: tonic::codegen::tokio_stream::Stream<
+                Item = std::result::Result<super::SnapshotPart, tonic::Status>,
+            >
+            + std::marker::Send
+            + 'static;
+        /// Repair; older releases lack these.
+        /// Sends the state to a member whose own is damaged. The head has only the sizes.
+        async fn fetch_state(
+            &self,
+            request: tonic::Request<super::FetchStateRequest>,
+        ) -> std::result::Result<tonic::Response<Self::FetchStateStream>, tonic::Status>;
+        /// Returns a key's value at a revision, for a member on which a delta does not fit.
+        async fn read_value(
+            &self,
+            request: tonic::Request<super::ReadValueRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ReadValueResponse>,
+            tonic::Status,
+        >;
+        /// Asks a member whose hash differs to compare it with its peers' itself.
+        async fn compare_state(
+            &self,
+            request: tonic::Request<super::CompareStateRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::CompareStateResponse>,
+            tonic::Status,
+        >;
+        /// Asks the leader to replace the caller, whose log is damaged, by a new member.
+        async fn replace(
+            &self,
+            request: tonic::Request<super::ReplaceRequest>,
+        ) -> std::result::Result<tonic::Response<super::ReplaceResponse>, tonic::Status>;
     }
     #[derive(Debug)]
     pub struct RaftInternalServer<T> {
@@ -2229,6 +2413,187 @@ pub mod raft_internal_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = BackupSvc(inner);
+                        let codec = crate::checksum::SealedCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/rusd.peer.RaftInternal/FetchState" => {
+                    #[allow(non_camel_case_types)]
+                    struct FetchStateSvc<T: RaftInternal>(pub Arc<T>);
+                    impl<
+                        T: RaftInternal,
+                    > tonic::server::ServerStreamingService<super::FetchStateRequest>
+                    for FetchStateSvc<T> {
+                        type Response = super::SnapshotPart;
+                        type ResponseStream = T::FetchStateStream;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::ResponseStream>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::FetchStateRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as RaftInternal>::fetch_state(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = FetchStateSvc(inner);
+                        let codec = crate::checksum::SealedCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.server_streaming(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/rusd.peer.RaftInternal/ReadValue" => {
+                    #[allow(non_camel_case_types)]
+                    struct ReadValueSvc<T: RaftInternal>(pub Arc<T>);
+                    impl<
+                        T: RaftInternal,
+                    > tonic::server::UnaryService<super::ReadValueRequest>
+                    for ReadValueSvc<T> {
+                        type Response = super::ReadValueResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::ReadValueRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as RaftInternal>::read_value(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ReadValueSvc(inner);
+                        let codec = crate::checksum::SealedCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/rusd.peer.RaftInternal/CompareState" => {
+                    #[allow(non_camel_case_types)]
+                    struct CompareStateSvc<T: RaftInternal>(pub Arc<T>);
+                    impl<
+                        T: RaftInternal,
+                    > tonic::server::UnaryService<super::CompareStateRequest>
+                    for CompareStateSvc<T> {
+                        type Response = super::CompareStateResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::CompareStateRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as RaftInternal>::compare_state(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = CompareStateSvc(inner);
+                        let codec = crate::checksum::SealedCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/rusd.peer.RaftInternal/Replace" => {
+                    #[allow(non_camel_case_types)]
+                    struct ReplaceSvc<T: RaftInternal>(pub Arc<T>);
+                    impl<
+                        T: RaftInternal,
+                    > tonic::server::UnaryService<super::ReplaceRequest>
+                    for ReplaceSvc<T> {
+                        type Response = super::ReplaceResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::ReplaceRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as RaftInternal>::replace(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ReplaceSvc(inner);
                         let codec = crate::checksum::SealedCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(

@@ -84,6 +84,15 @@ impl Voters<'_> {
         }
     }
 
+    /// Whether a member may be replaced without an operator: the other voters are a healthy
+    /// quorum, and none of them is still joining.
+    pub fn may_replace(&self, id: u64) -> bool {
+        let others = || self.voters().filter(|record| record.id != id);
+        let healthy = others().filter(|record| (self.connected)(record.id)).count();
+        healthy >= quorum(self.voters().count())
+            && others().all(|record| record.data_dir_id != 0 && !record.pending_voter)
+    }
+
     fn others_keep_a_quorum(&self, id: u64) -> Result<(), UnsafeChange> {
         let others = || self.voters().filter(|record| record.id != id);
         let started = others().filter(|record| is_started(record)).count();

@@ -8,6 +8,7 @@
 //! after corruption or a disk error.
 
 mod expiring;
+mod fetch;
 mod partial;
 mod progress_log;
 mod receive;
@@ -16,6 +17,7 @@ mod send;
 use crate::timeouts::RESUME_WINDOW;
 use expiring::ExpiringSlot;
 pub use expiring::discard;
+pub use fetch::{donate, fetch_state};
 use openraft::alias::SnapshotOf;
 pub use partial::PartialSnapshot;
 pub use receive::{ReceiveContext, receive};

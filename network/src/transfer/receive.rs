@@ -120,13 +120,13 @@ pub async fn receive(
 }
 
 /// Writes chunks on a dedicated thread, which needn't be woken for each of them.
-struct ChunkWriter {
+pub(super) struct ChunkWriter {
     chunks: mpsc::Sender<pb::SnapshotChunk>,
     thread: JoinHandle<Result<Receiver, Status>>,
 }
 
 impl ChunkWriter {
-    fn start(mut receiver: Receiver) -> Self {
+    pub(super) fn start(mut receiver: Receiver) -> Self {
         let (chunks, mut queue) = mpsc::channel::<pb::SnapshotChunk>(MAX_BUFFERED_CHUNKS);
         let thread = tokio::task::spawn_blocking(move || {
             while let Some(chunk) = queue.blocking_recv() {
@@ -139,12 +139,12 @@ impl ChunkWriter {
     }
 
     /// Returns false if an earlier chunk failed; [`Self::end`] returns the error.
-    async fn take(&self, chunk: pb::SnapshotChunk) -> bool {
+    pub(super) async fn take(&self, chunk: pb::SnapshotChunk) -> bool {
         self.chunks.send(chunk).await.is_ok()
     }
 
     /// Returns the receiver once it has written all chunks.
-    async fn end(self) -> Result<Receiver, Status> {
+    pub(super) async fn end(self) -> Result<Receiver, Status> {
         drop(self.chunks);
         self.thread
             .await
@@ -214,7 +214,11 @@ impl ReceiveContext<'_> {
 
 /// Checks that the disk has space for the rest of the snapshot. The sender retries automatically,
 /// so space that is freed later is noticed.
-fn check_free_space(free: u64, size_bytes: u64, received_bytes: u64) -> Result<(), Status> {
+pub(super) fn check_free_space(
+    free: u64,
+    size_bytes: u64,
+    received_bytes: u64,
+) -> Result<(), Status> {
     let needed = size_bytes
         .saturating_add(size_bytes / 4)
         .saturating_sub(received_bytes)
@@ -233,7 +237,7 @@ fn check_free_space(free: u64, size_bytes: u64, received_bytes: u64) -> Result<(
     Err(Status::resource_exhausted(message))
 }
 
-async fn blocking<T: Send + 'static>(
+pub(super) async fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> Result<T, StorageError> + Send + 'static,
 ) -> Result<T, Status> {
     match tokio::task::spawn_blocking(work).await {

@@ -26,7 +26,8 @@ use tonic::{Code, Status};
 const END: u64 = u64::MAX;
 
 /// Counts what is passed to the connection.
-struct SentCounter {
+#[derive(Default)]
+pub(super) struct SentCounter {
     chunks: u64,
     bytes: u64,
     progress: Arc<AtomicU64>,
@@ -246,7 +247,7 @@ async fn stalled(progress: Arc<AtomicU64>, idle_timeout: Duration) {
     }
 }
 
-fn parts(
+pub(super) fn parts(
     outgoing: Outgoing,
     head: pb::SnapshotHead,
     sent: SentCounter,

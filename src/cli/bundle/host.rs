@@ -61,6 +61,7 @@ impl Host {
         settings.set("ETCD_INITIAL_CLUSTER", cluster);
         settings.set("ETCD_INITIAL_CLUSTER_STATE", "new");
         settings.set("ETCD_INITIAL_CLUSTER_TOKEN", token);
+        settings.set("ETCD_RUSD_REPAIR", "rejoin");
         for prefix in ["ETCD", "ETCD_PEER"] {
             settings.set(&format!("{prefix}_CERT_FILE"), "/etc/rusd/member.crt");
             settings.set(&format!("{prefix}_KEY_FILE"), "/etc/rusd/member.key");

@@ -263,6 +263,14 @@ pub const RUSD_ONLY: &[Flag] = &[
          existing one keeps its format.",
     ),
     flag(
+        "rusd-repair",
+        OneOf(&["on", "off", "rejoin"]),
+        "on",
+        Implemented,
+        "Replace damaged or diverged state by a healthy peer's. With rejoin, a member whose log or \
+         vote is damaged also moves its data aside and rejoins under a new ID.",
+    ),
+    flag(
         "rusd-storage-format",
         Uint,
         "0",

@@ -1,5 +1,6 @@
-//! The gRPC health checking service. It reports SERVING, except during defragmentation with the
-//! feature gate `StopGRPCServiceOnDefrag`, so that clients fail over to other members.
+//! The gRPC health checking service. It reports SERVING, except while the state is damaged, and
+//! during defragmentation with the feature gate `StopGRPCServiceOnDefrag`, so that clients fail
+//! over to other members.
 
 use super::Api;
 use futures::stream::{once, pending};
@@ -13,7 +14,7 @@ use tokio::sync::watch;
 use tokio_stream::wrappers::WatchStream;
 use tonic::{Request, Response, Status};
 
-/// Counts the defragmentations that make the member report NOT_SERVING.
+/// Counts the reasons that make the member report NOT_SERVING.
 #[derive(Default)]
 pub struct ServingState(watch::Sender<usize>);
 
@@ -45,8 +46,24 @@ impl Drop for NotServingGuard<'_> {
     }
 }
 
-fn status(defrags: usize) -> ServingStatus {
-    if defrags == 0 { ServingStatus::Serving } else { ServingStatus::NotServing }
+impl Api {
+    /// Reports NOT_SERVING and ends all watches while the member is out of service.
+    pub async fn follow_condition(self) {
+        let mut condition = self.server.repair.watch();
+        while condition.wait_for(|now| !now.is_serving()).await.is_ok() {
+            let _not_serving = self.serving_state.stop_serving();
+            while !condition.borrow_and_update().is_serving() {
+                // Again and again, for a stream that was admitted just before.
+                self.hub.reset();
+                let _ =
+                    tokio::time::timeout(rusd_network::tick::INTERVAL, condition.changed()).await;
+            }
+        }
+    }
+}
+
+fn status(reasons: usize) -> ServingStatus {
+    if reasons == 0 { ServingStatus::Serving } else { ServingStatus::NotServing }
 }
 
 fn health_response(status: ServingStatus) -> pb::HealthCheckResponse {

@@ -45,6 +45,7 @@ impl pb::watch_server::Watch for Api {
             fragment_bytes: config.max_request_bytes + GRPC_OVERHEAD_BYTES,
         };
         let stream = WatchStream::open_for(caller.clone(), self.hub.clone(), options);
+        let failed = stream.failed();
         let requests = Some(RequestReader::new(requests, self.budgets.clone()));
         let session = WatchSession {
             api: self.clone(),
@@ -63,7 +64,9 @@ impl pb::watch_server::Watch for Api {
                 Err(status) => Some((Err(status), None)),
             }
         });
-        Ok(tonic::Response::new(Box::pin(responses.fuse())))
+        // Clients resume their watches after this code, on another member if they know one.
+        let end = futures::stream::once(async { Err(Error::Damaged.into()) });
+        Ok(tonic::Response::new(Box::pin(responses.take_until(failed).chain(end).fuse())))
     }
 }
 
@@ -89,6 +92,9 @@ impl WatchSession {
     async fn next(&mut self) -> Result<pb::WatchResponse, Status> {
         loop {
             if let Some(response) = self.stream.pop().await {
+                if response.prev_kv && response.events().iter().any(|it| it.lacks_previous()) {
+                    return Err(Error::Damaged.into());
+                }
                 return Ok(encode(response, &self.api));
             }
             tokio::select! {

@@ -11,6 +11,7 @@ use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use rusd_config::names::alarm_name;
 use rusd_server::consensus::commit_stall::Stall;
+use rusd_server::repair::Condition;
 use rusd_server::{Error, Server};
 use rusd_storage::command::Range;
 use std::future::Future;
@@ -33,6 +34,10 @@ pub trait HealthTarget: Send + Sync + 'static {
     fn is_alarm_for_disks(&self) -> bool {
         false
     }
+    /// The condition of the state.
+    fn condition(&self) -> Condition {
+        Condition::Intact
+    }
     /// Performs a linearizable or serializable read.
     fn read(&self, linearizable: bool) -> impl Future<Output = Result<(), Error>> + Send;
 }
@@ -53,10 +58,17 @@ impl HealthTarget for Server {
     fn is_alarm_for_disks(&self) -> bool {
         self.quota.alarm_clears_itself()
     }
+    fn condition(&self) -> Condition {
+        self.repair.condition()
+    }
     /// Reads a key. It counts as a range, as in etcd.
     async fn read(&self, linearizable: bool) -> Result<(), Error> {
         if let Some(verdict) = rusd_server::verdict::stopped(self) {
             return Err(Error::CanaryStopped(verdict));
+        }
+        // A restart cures no damage, so the serializable read of a liveness probe passes.
+        if linearizable && !self.condition().is_serving() {
+            return Err(Error::Damaged);
         }
         let whole = self.requests.range();
         let caught_up = if linearizable { self.read.linearizable().await } else { Ok(()) };
@@ -226,6 +238,9 @@ impl<M: HealthTarget> HealthChecker<M> {
             tracing::warn!(alarm, "serving /health false due to an alarm");
             return Some(format!("ALARM {alarm}"));
         }
+        if !serializable && self.member.condition() != Condition::Intact {
+            return Some("DATA DAMAGED".into());
+        }
         if !serializable && !self.member.has_leader() {
             tracing::warn!("serving /health false; no leader");
             return Some("RAFT NO LEADER".into());
@@ -255,6 +270,9 @@ impl<M: HealthTarget> HealthChecker<M> {
                 if self.member.alarms().into_iter().any(|alarm| alarm_name(alarm) == "CORRUPT") =>
             {
                 Err("alarm activated: CORRUPT".into())
+            }
+            Check::DataCorruption if !self.member.condition().is_serving() => {
+                Err("the state is damaged".into())
             }
             Check::NonLearner if self.member.is_learner() => {
                 Err("not supported for learner".into())

@@ -71,6 +71,7 @@ pub(super) fn read(page: &mut Page, server: &Server) {
         "The number of peers whose data belong to another history of this cluster.",
         server.consensus.links().conflicts.peers().len() as f64,
     );
+    repair(page, server);
     certificates(page, server);
     backups(page, server);
     super::continuous::read(page, server);
@@ -209,4 +210,22 @@ fn features(page: &mut Page, server: &Server) {
         let stage = if is_beta { "BETA" } else { "ALPHA" };
         family.add(&[("name", name), ("stage", stage)], f64::from(u8::from(*enabled)));
     }
+}
+
+fn repair(page: &mut Page, server: &Server) {
+    let mut family = page.gauges("rusd_damaged", "1 for the condition of a damaged state.");
+    for (condition, name) in rusd_server::repair::Condition::DAMAGED {
+        family.add(&[("condition", name)], u8::from(server.repair.condition() == condition).into());
+    }
+    drop(family);
+    page.gauge(
+        "rusd_repair_progress_ratio",
+        "The part of a peer's state that a repair has fetched.",
+        server.repair.progress.ratio(),
+    );
+    page.gauge(
+        "rusd_recent_repairs",
+        "The number of repairs and replacements of this member in the last 24 hours.",
+        server.repair.recent_repairs() as f64,
+    );
 }

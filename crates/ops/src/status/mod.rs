@@ -204,6 +204,9 @@ Exits with 0 if the cluster is healthy, and 1 if something needs attention.
     alarms[]          name, member_id
     history_conflicts how many peers hold another history of the cluster
     are_writes_stalled, last_scrub, is_scrub_failing
+    damage            null, repairing, verifying, blocked, only_copy, unrepaired
+    repair_percent    how much of a peer's state it has fetched
+    recent_repairs    in the last 24 hours
     is_backup_failing null without scheduled backups
     continuous_backup null without one; oldest_restorable_revision,
                       oldest_restorable_age_secs, newest_restorable_revision,
@@ -225,7 +228,7 @@ Exits with 0 if the cluster is healthy, and 1 if something needs attention.
 Names of findings: no_answer, no_majority, no_agreement, no_leader,
 member_down, alarm_nospace, alarm_corrupt, alarm, histories_differ,
 revisions_differ, member_lags, quota, disk, certificate, ca_certificate,
-client_certificate, complaint,
+client_certificate, complaint, damaged, repeated_damage,
 member_unstarted, versions_differ, clocks_differ, learner_ready, even_voters,
 store_loose, clusters_differ, backup, continuous_backup,
 continuous_backup_unverified, continuous_backup_retention,

@@ -111,6 +111,10 @@ fn each_fault_has_a_named_finding() {
     for (name, members, change) in cases {
         assert_eq!(found(change), [(name, members.to_owned())]);
     }
+    let repairing = |cluster: &mut Cluster| cluster.members[0].damage = Some("repairing".into());
+    assert_eq!(found(repairing), [("damaged", "a".to_owned())]);
+    let repaired = |cluster: &mut Cluster| cluster.members[0].recent_repairs = Some(3);
+    assert_eq!(found(repaired), [("repeated_damage", "a".to_owned())]);
     let fragment = |cluster: &mut Cluster| cluster.members[0].db_size_bytes = Some(200 << 20);
     assert_eq!(found(fragment), [("store_loose", "a".to_owned())]);
     let is_added = |cluster: &mut Cluster| {

@@ -130,7 +130,8 @@ pub async fn collect_garbage(server: Arc<Server>, stop: CancellationToken) {
                     stop.run_until_cancelled(pause(&server, delay)).await;
                 }
                 Ok(Err(error)) => {
-                    tracing::error!(%error, "compaction failed");
+                    tracing::error!(error = error.fault(), "compaction failed");
+                    stop.run_until_cancelled(server.engine.repaired()).await;
                     break;
                 }
                 _ => break,

@@ -11,7 +11,8 @@
 //! damage. By default it runs so rarely that it uses 0.1% of a core.
 //!
 //! Hashes are compared only at the same revision and compact revision, since both determine what is
-//! hashed. A member that differs from a majority of all members gets etcd's CORRUPT alarm. If no
+//! hashed. A member that differs from a majority of all members is told to repair itself
+//! (`repair/`), and gets etcd's CORRUPT alarm only if it would not. If no
 //! hash has a majority, the alarm names no member (id 0), and is raised only after members without
 //! a comparable hash have had time to respond. A mismatch must be seen twice.
 //!
@@ -19,10 +20,10 @@
 //! alarm compares itself with its peers, and rejects reads only if it really has diverged
 //! ([`LocalCorruption`]).
 
-use crate::Server;
 use crate::requests::principal::Principal;
+use crate::{Server, repair};
 use futures::future::join_all;
-use rusd_network::{Client, TrafficClass, pb};
+use rusd_network::{CallError, Client, PeerLinks, TrafficClass, pb};
 use rusd_storage::apply::State;
 use rusd_storage::command::{self, AlarmType, alarm::Action, proposal};
 use std::sync::Arc;
@@ -41,7 +42,7 @@ const STEP_SLEEP_FACTOR: u32 = 4;
 /// Time a member has to reach the requested revision.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(5);
 /// Timeout of the hash RPC. A paced hash of a full store is deliberately slow.
-const RPC_TIMEOUT: Duration = Duration::from_secs(600);
+pub(crate) const RPC_TIMEOUT: Duration = Duration::from_secs(600);
 /// Timeout of the hash RPC in the startup check.
 const INITIAL_RPC_TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -64,7 +65,7 @@ impl LocalCorruption {
 }
 
 /// One member's (hash, compact revision).
-type KvHash = (u32, i64);
+pub(crate) type KvHash = (u32, i64);
 
 /// Waits for the revision and returns the local hash at it; `None` on timeout or if the revision is
 /// compacted.
@@ -160,20 +161,16 @@ fn compare(me: u64, own: KvHash, others: &[(u64, Option<KvHash>)]) -> Comparison
     }
 }
 
-async fn request_hash(
-    server: &Server,
+pub(crate) async fn request_hash(
+    links: &PeerLinks,
     id: u64,
     hash_request: pb::HashQuestion,
     timeout: Duration,
 ) -> Option<KvHash> {
     let hash_request = pb::HashQuestion { form: HASH_FORMAT, ..hash_request };
     let send = |mut client: Client, request| async move { client.hash(request).await };
-    let response = server
-        .consensus
-        .links()
-        .call(id, TrafficClass::Forward, Some(timeout), hash_request, send)
-        .await
-        .ok()?;
+    let response =
+        links.call(id, TrafficClass::Forward, Some(timeout), hash_request, send).await.ok()?;
     (response.known && response.form == HASH_FORMAT)
         .then_some((response.hash, response.compact_revision))
 }
@@ -187,9 +184,9 @@ async fn peer_hashes(
     // A member that has never started has no history.
     let started = server.state.members().into_iter().filter(|member| member.data_dir_id != 0);
     let others = started.map(|member| member.id).filter(|id| *id != me);
-    join_all(
-        others.map(|id| async move { (id, request_hash(server, id, hash_request, timeout).await) }),
-    )
+    join_all(others.map(|id| async move {
+        (id, request_hash(server.consensus.links(), id, hash_request, timeout).await)
+    }))
     .await
 }
 
@@ -279,6 +276,9 @@ async fn check(server: &Server, kind: CheckKind) {
     let Some(mut hash_request) = kind.hash_request(&server.state) else { return };
     let (mut before, mut differed) = (None, false);
     loop {
+        if repair::is_damaged(server) {
+            return;
+        }
         let Some(comparison) = compare_members(server, hash_request).await else { return };
         let revision = hash_request.revision;
         let waits = match comparison {
@@ -317,13 +317,31 @@ async fn check(server: &Server, kind: CheckKind) {
     match before {
         Some(Comparison::Different(whose)) => {
             for id in whose {
-                raise(server, id).await;
+                if !request_comparison(server, id).await {
+                    raise(server, id).await;
+                }
             }
         }
         Some(Comparison::Undecided { .. }) => raise(server, 0).await,
         Some(Comparison::Equal { .. }) | None => {
             tracing::warn!(?kind, "hash mismatch not confirmed: some members did not respond")
         }
+    }
+}
+
+/// Has a member compare its hash itself. Returns false if it would not repair a difference. One
+/// that does not respond is asked again after the next check.
+pub(crate) async fn request_comparison(server: &Server, id: u64) -> bool {
+    if id == server.identity.member_id {
+        return repair::suspect(server).await;
+    }
+    let links = server.consensus.links();
+    let send = |mut client: Client, request| async move { client.compare_state(request).await };
+    let request = pb::CompareStateRequest {};
+    match links.call(id, TrafficClass::Forward, Some(links.timeouts.stall), request, send).await {
+        Ok(response) => response.would_repair,
+        Err(CallError::Failed(status)) => status.code() != tonic::Code::Unimplemented,
+        Err(_) => true,
     }
 }
 
@@ -399,7 +417,8 @@ async fn differs(server: &Server, is_wanted: &impl Fn() -> bool) -> bool {
     false
 }
 
-/// The startup check. Fails if more peers have a different hash than have the same one.
+/// The startup check. Fails if more peers have a different hash than have the same one, unless
+/// repair is on: the member then serves once it is repaired.
 pub async fn initial_check_passes(server: &Server) -> bool {
     let revision = server.state.store().revision();
     let hash_request = pb::HashQuestion { revision, ..Default::default() };
@@ -425,6 +444,10 @@ pub async fn initial_check_passes(server: &Server) -> bool {
             revision,
             "found different hash values from remote peers"
         );
+    }
+    if different.len() > same && server.config.repair_mode() != rusd_config::RepairMode::Off {
+        repair::distrust(server).await;
+        return true;
     }
     different.len() <= same
 }

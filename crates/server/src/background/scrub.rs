@@ -90,7 +90,7 @@ fn report(server: &Server, result: Result<(), ScrubError>) -> bool {
             tracing::error!(%error, "the scrub cannot verify or rewrite a file; it will try again");
         }
         Err(ScrubError::Lost(error)) => {
-            tracing::error!(%error, "the scrub has found damage");
+            tracing::error!(error = error.fault(), "the scrub has found damage");
             server.engine.fail(error);
         }
     }

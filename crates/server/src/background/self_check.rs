@@ -1,4 +1,4 @@
-//! Background scrub: continuously compares the index with the records on disk
+//! Background self-check: continuously compares the index with the records on disk
 //! ([`Store::check_step`]), using 0.1% of a core. On a mismatch the member stops serving, because
 //! any further response could be wrong.
 //!
@@ -12,7 +12,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio_util::sync::CancellationToken;
 
-/// Rate limit of the scrub.
+/// Rate limit of the self-check.
 #[derive(Clone, Copy, Debug)]
 pub struct ScrubPace {
     /// After each step, sleep this many times as long as the step took.
@@ -68,8 +68,12 @@ pub async fn run(engine: Engine, state: Arc<State>, pace: ScrubPace, stop: Cance
             }
             Err(error) => {
                 engine.measures().checks.failures.inc();
-                tracing::error!(%error, "self-check failed; this member stops serving");
-                return engine.fail(&error);
+                engine.fail(&error);
+                if failure.borrow().is_some() {
+                    return tracing::error!(%error, "self-check failed; this member stops serving");
+                }
+                check = CheckProgress::default();
+                stop.run_until_cancelled(engine.repaired()).await;
             }
         }
     }

@@ -99,7 +99,7 @@ async fn upload(
     config: &ContinuousConfig,
     asked: BackupProgress,
 ) -> Result<(), StepError> {
-    if server.local_corruption.is_corrupt() {
+    if crate::repair::may_be_wrong(server) {
         return Err(StepError::Corrupt);
     }
     let session = Session::open(config, &server.continuous).await?;

@@ -220,7 +220,7 @@ impl<'a> Uploader<'a> {
     async fn upload(&self, chain: &mut Chain, index: u64, revision: i64) -> Result<Cut, StepError> {
         let began = Instant::now();
         chain.last_cut = None;
-        if self.server.local_corruption.is_corrupt() {
+        if crate::repair::may_be_wrong(self.server) {
             return Err(StepError::Corrupt);
         }
         let head = self.server.state.with_feed(|feed| feed.head());

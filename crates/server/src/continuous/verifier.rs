@@ -86,7 +86,7 @@ pub async fn run(
             let report = BackupReport {
                 member_id: me,
                 age_ms: at.elapsed().as_millis() as u64,
-                can_supply: !server.local_corruption.is_corrupt(),
+                can_supply: !crate::repair::may_be_wrong(server),
                 held_index: server.state.with_feed(|feed| feed.complete_after()),
                 held_revision: server.state.store().oldest(),
                 ..result

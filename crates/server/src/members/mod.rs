@@ -58,6 +58,8 @@ pub struct Members {
     request_timeout: Duration,
     /// Serializes changes on the leader.
     changing: tokio::sync::Mutex<()>,
+    /// Held during both changes of an automatic replacement.
+    pub(crate) replacing: tokio::sync::Mutex<()>,
     /// Outcomes of learner promotions handled as the leader.
     pub promotions: PromotionMetrics,
 }
@@ -114,6 +116,7 @@ impl Members {
             learners_max: config.max_learners,
             request_timeout: config.request_timeout(),
             changing: tokio::sync::Mutex::new(()),
+            replacing: tokio::sync::Mutex::new(()),
             promotions: PromotionMetrics::default(),
         })
     }
@@ -139,6 +142,17 @@ impl Members {
         self.check_strict(|view| view.may_add(learner))?;
         let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs();
         let id = identity::member_id(&peer_urls, "", Some(now));
+        self.add_with_id(id, peer_urls, learner, actor).await
+    }
+
+    /// Adds a member under this id. Only the leader checks whether that is safe.
+    pub(crate) async fn add_with_id(
+        &self,
+        id: u64,
+        peer_urls: Vec<String>,
+        learner: bool,
+        actor: &Principal,
+    ) -> Result<(MemberRecord, Vec<MemberRecord>), Error> {
         let record = MemberRecord {
             id,
             peer_urls,
@@ -384,7 +398,7 @@ fn applied(
 
 /// Validates peer URLs as etcd does: at least one, each with a scheme and port and no path. Returns
 /// them sorted.
-fn parse(peer_urls: &[String]) -> Result<Vec<String>, Error> {
+pub(crate) fn parse(peer_urls: &[String]) -> Result<Vec<String>, Error> {
     let parsed: Result<Vec<_>, _> = peer_urls.iter().map(|url| urls::parse(url)).collect();
     let mut texts = urls::texts(&parsed.map_err(|_| Error::BadMemberUrls)?);
     if texts.is_empty() {

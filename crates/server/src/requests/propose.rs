@@ -67,6 +67,7 @@ struct ProposerInner {
     requests: Arc<RequestMetrics>,
     engine: Engine,
     version_gate: VersionGate,
+    is_state_trusted: AtomicBool,
     budget: ProposalBudget,
     request_bytes_max: usize,
     request_timeout: Duration,
@@ -139,12 +140,18 @@ impl Proposer {
             requests,
             engine,
             version_gate,
+            is_state_trusted: AtomicBool::new(false),
             budget: ProposalBudget::new(config.memory_limit_bytes),
             request_bytes_max: config.max_request_bytes,
             request_timeout: config.request_timeout(),
             election_timeout: config.election_timeout,
         }));
         (propose, Box::pin(forwarding))
+    }
+
+    /// Deltas are made against this member's values, so those must be beyond doubt.
+    pub(crate) fn allow_deltas(&self, is_state_trusted: bool) {
+        self.0.is_state_trusted.store(is_state_trusted, Ordering::Relaxed);
     }
 
     /// Whether all members support a command, so that it may be proposed.
@@ -431,6 +438,7 @@ impl ProposerInner {
     /// member records may be far out of date. Under the CORRUPT alarm the bases may differ.
     fn allows_deltas(&self, term: u64) -> bool {
         self.waiters.epoch().term == term
+            && self.is_state_trusted.load(Ordering::Relaxed)
             && self.version_gate.allows_deltas()
             && !self.version_gate.state.has_alarm(AlarmType::Corrupt)
     }

@@ -256,7 +256,9 @@ pub async fn admit(server: &Server, cost: u64) -> Result<(), Error> {
 pub async fn raise(server: &Server) {
     let member_id = server.identity.member_id;
     server.quota.set_disk_explains_alarm(false);
-    if server.config.canary || server.state.is_alarmed(member_id, AlarmType::Nospace) {
+    // A damaged member cannot compact, which must not stop the others.
+    let is_exempt = server.config.canary || !server.repair.condition().is_serving();
+    if is_exempt || server.state.is_alarmed(member_id, AlarmType::Nospace) {
         return;
     }
     let size = server.state.held_bytes();

@@ -88,7 +88,10 @@ impl Hub {
                 Some(from)
             }
             Err(ReadError::Storage(error)) => {
-                error!(%error, revision = from, "watch: failed to read history");
+                error!(error = error.fault(), revision = from, "watch: failed to read history");
+                for (_, watcher) in watchers.iter().filter(|(cursor, _)| *cursor == from) {
+                    watcher.stream_queue.failed.cancel();
+                }
                 self.end_chunk(from, watchers, Vec::new());
                 None
             }

@@ -182,6 +182,17 @@ impl Hub {
         self.history.as_ref()
     }
 
+    /// Ends all streams, and forgets the events of a state that is damaged.
+    pub fn reset(&self) {
+        let mut shared = self.shared.lock();
+        for stream in shared.streams.iter().flatten() {
+            stream.outlet.failed.cancel();
+        }
+        // A repaired state may have fewer revisions than a diverged one.
+        let next = shared.next.min(self.history.revision() + 1);
+        shared.skip_to(next);
+    }
+
     /// Returns the counts for metrics.
     pub fn counts(&self) -> WatchCounts {
         let shared = self.shared.lock();
@@ -456,7 +467,10 @@ impl Hub {
             Ok((records, next)) => self.dispatch_records(from, next.max(from + 1), records),
             Err(ReadError::Rejected(_)) => self.skip_compacted(from),
             Err(ReadError::Storage(error)) => {
-                error!(%error, revision = from, "watch: failed to read history");
+                error!(error = error.fault(), revision = from, "watch: failed to read history");
+                if error.is_damage() {
+                    self.reset();
+                }
                 return Step::Failed;
             }
         };

@@ -1,5 +1,5 @@
-//! Pre-checks before an RPC reaches its service: a learner serves only a few methods, and a client
-//! that requires a leader (`hasleader`) is rejected while there is none.
+//! Pre-checks before an RPC reaches its service: a learner or a damaged member serves only a few
+//! methods, and a client that requires a leader (`hasleader`) is rejected while there is none.
 
 use crate::metrics::{CallKind, Method, Metrics};
 use http::Request;
@@ -16,6 +16,8 @@ pub struct Prechecks {
     metrics: Arc<Metrics>,
     /// Cancels the streams that require a leader, and is then replaced.
     leaderless: Mutex<CancellationToken>,
+    /// Cancels the other streams, except watches, when the member is damaged.
+    damaged: Mutex<CancellationToken>,
     /// Cancels a canary's other streams when it stops serving.
     canary_stopped: Option<CancellationToken>,
 }
@@ -26,8 +28,13 @@ impl Prechecks {
     pub fn new(server: Arc<Server>, metrics: Arc<Metrics>) -> Arc<Self> {
         let election_timeout = server.config.election_timeout;
         let canary_stopped = server.config.canary.then(CancellationToken::new);
-        let prechecks =
-            Arc::new(Self { server, metrics, leaderless: Mutex::default(), canary_stopped });
+        let prechecks = Arc::new(Self {
+            server,
+            metrics,
+            leaderless: Mutex::default(),
+            damaged: Mutex::default(),
+            canary_stopped,
+        });
         tokio::spawn(watch_leader(Arc::downgrade(&prechecks), election_timeout));
         if let Some(stopped) = prechecks.canary_stopped.clone() {
             let this = prechecks.clone();
@@ -50,9 +57,17 @@ impl Prechecks {
         version: &[u8],
     ) -> Result<Option<CancellationToken>, Status> {
         let consensus = &self.server.consensus;
-        let mut cancel = None;
+        let path = request.uri().path();
+        if !self.server.repair.condition().is_serving() && !serves_while_damaged(path) {
+            return Err(Error::Damaged.into());
+        }
+        // Clients do not resume a watch that ends with "no leader", so watches end by themselves.
+        let is_cancellable = method.kind != CallKind::Unary
+            && path != "/etcdserverpb.Watch/Watch"
+            && !serves_while_damaged(path);
+        let mut cancel = is_cancellable.then(|| self.damaged.lock().child_token());
         if consensus.is_learner() {
-            self.admit_as_learner(request.uri().path())?;
+            self.admit_as_learner(path)?;
             cancel = self.canary_stopped.clone().filter(|_| method.kind != CallKind::Unary);
         }
         let Ok(version) = std::str::from_utf8(version) else {
@@ -97,6 +112,13 @@ fn is_diagnostic(path: &str) -> bool {
     )
 }
 
+/// The methods that show a damaged member's condition. A login is a write, which it may not apply.
+fn serves_while_damaged(path: &str) -> bool {
+    (is_diagnostic(path) && path != "/etcdserverpb.Auth/Authenticate")
+        || path == "/etcdserverpb.Maintenance/MoveLeader"
+        || path.starts_with("/grpc.health.")
+}
+
 /// What else a canary serves, unlike other learners. A txn that writes fails when it is proposed.
 fn serves_as_canary(path: &str) -> bool {
     matches!(
@@ -127,7 +149,8 @@ fn serves_as_learner(path: &str) -> bool {
     is_etcds || path.starts_with("/rusd.inspect.") || path == "/rusd.limits.Limits/List"
 }
 
-/// Cancels the streams that require a leader after three election timeouts without one.
+/// Cancels the streams that require a leader after three election timeouts without one, and the
+/// others on a damaged member.
 async fn watch_leader(prechecks: Weak<Prechecks>, election_timeout: Duration) {
     let mut missed = 0;
     let mut ticks = tokio::time::interval(election_timeout.max(Duration::from_millis(1)));
@@ -135,6 +158,9 @@ async fn watch_leader(prechecks: Weak<Prechecks>, election_timeout: Duration) {
     loop {
         ticks.tick().await;
         let Some(prechecks) = prechecks.upgrade() else { return };
+        if !prechecks.server.repair.condition().is_serving() {
+            std::mem::take(&mut *prechecks.damaged.lock()).cancel();
+        }
         if prechecks.server.consensus.status().leader != 0 {
             missed = 0;
             continue;

@@ -125,6 +125,9 @@ impl Queries {
         if let Some(reason) = rusd_server::verdict::stopped(server) {
             return Err(Error::CanaryStopped(reason).into());
         }
+        if !server.repair.condition().is_serving() {
+            return Err(Error::Damaged.into());
+        }
         if server.local_corruption.is_corrupt() {
             return Err(Error::from(Rejection::Corrupt).into());
         }

@@ -1,0 +1,94 @@
+//! Compares this member's hash with its peers', whenever its state is not trusted.
+
+use super::survey::sharing;
+use super::{Attempts, Obstacle, is_lone, set_trust, survey, trust, wait_until};
+use crate::Server;
+use crate::background::corruption::{local_hash, request_comparison};
+use rusd_config::RepairMode;
+use rusd_identity::repair_record::Trust;
+use rusd_network::pb;
+
+/// Never returns.
+pub(super) async fn run(server: &Server) {
+    let due = || {
+        let trust = trust(server);
+        let can_compare = !server.engine.is_damaged() && !server.state.is_paused();
+        (can_compare && matches!(trust, Trust::Uncompared | Trust::Unverified)).then_some(trust)
+    };
+    loop {
+        wait_until(server, || due().is_some()).await;
+        let Some(before) = due() else { continue };
+        let after = tokio::select! {
+            biased;
+            () = wait_until(server, || due() != Some(before)) => continue,
+            after = decide(server, before) => after,
+        };
+        if after == Trust::Diverged {
+            tracing::error!("data corruption: this member's hash differs from the majority's");
+        } else if before == Trust::Unverified {
+            tracing::info!(confirmed_by_majority = after == Trust::Trusted, "repaired the state");
+        }
+        set_trust(server, after).await;
+    }
+}
+
+/// Compares until there is a result. A difference must be seen twice in a row.
+async fn decide(server: &Server, before: Trust) -> Trust {
+    let mut attempts = Attempts::new();
+    let mut previous = None;
+    loop {
+        let result = compare(server, before, attempts.has_waited()).await;
+        match result {
+            Some(Trust::Diverged) if previous != result => {}
+            // The leader raises the CORRUPT alarm instead, and no deltas are proposed here.
+            Some(Trust::Diverged)
+                if server.config.repair_mode() == RepairMode::Off
+                    && before == Trust::Uncompared =>
+            {
+                std::future::pending().await
+            }
+            Some(after) => return after,
+            None if before == Trust::Unverified => attempts.log(&Obstacle::NoMajority),
+            None => {}
+        }
+        previous = result;
+        tokio::time::sleep(attempts.next_delay()).await;
+    }
+}
+
+async fn compare(server: &Server, before: Trust, has_waited: bool) -> Option<Trust> {
+    if is_lone(server) {
+        return Some(Trust::Trusted);
+    }
+    // Without a leader it cannot catch up, and its peers may still be starting.
+    if server.consensus.status().leader == 0 {
+        return None;
+    }
+    let survey = survey(server).await;
+    let healthy = survey.healthy_count();
+    let accepts_fewer = before == Trust::Unverified && has_waited;
+    if !survey.is_majority(healthy + 1) && !accepts_fewer {
+        return None;
+    }
+    // A diverged member may have more revisions than the others.
+    let revision = server.state.store().revision().min(survey.revision().unwrap_or(i64::MAX));
+    let question =
+        pb::HashQuestion { revision, paced: before == Trust::Uncompared, ..Default::default() };
+    let (own, mut others) =
+        tokio::join!(local_hash(&server.state, question), survey.hashes(question));
+    let own = own?;
+    others.retain(|(_, (_, compact_revision))| *compact_revision == own.1);
+    let agreeing = sharing(&others, own);
+    if survey.is_majority(agreeing + 1) {
+        for (peer, hash) in &others {
+            if *hash != own {
+                request_comparison(server, *peer).await;
+            }
+        }
+        Some(Trust::Trusted)
+    } else if others.iter().any(|(_, hash)| survey.is_majority(sharing(&others, *hash))) {
+        Some(Trust::Diverged)
+    } else {
+        (accepts_fewer && agreeing == healthy).then_some(Trust::Uncompared)
+    }
+}

@@ -1,0 +1,47 @@
+//! `rusd rejoin`: has a stopped member replace itself at its next start, when it has the flags and
+//! certificates for that.
+
+use super::backup::fail;
+use super::{EXIT_FAILURE, print};
+use clap::{Arg, ArgMatches, Command, value_parser};
+use rusd_identity::repair_record::RepairRecord;
+use std::error::Error;
+use std::path::{Path, PathBuf};
+use std::process::ExitCode;
+
+pub fn command() -> Command {
+    Command::new("rejoin")
+        .about("Let a member with a damaged log rejoin its cluster under a new ID")
+        .after_help(
+            "Run it on the host of the stopped member, and start that as usual. Once the other \
+             members are a healthy majority, it moves its data to member.damaged and gets a copy \
+             from them.",
+        )
+        .arg(
+            Arg::new("data-dir")
+                .long("data-dir")
+                .value_name("DIR")
+                .required(true)
+                .value_parser(value_parser!(PathBuf))
+                .help("The member's data directory."),
+        )
+}
+
+pub fn run(matches: &ArgMatches) -> ExitCode {
+    let data_dir: &PathBuf = matches.get_one("data-dir").expect("it is required");
+    match mark(&data_dir.join("member")) {
+        Ok(()) => print("The member rejoins under a new ID at its next start.\n"),
+        Err(error) => fail(EXIT_FAILURE, &error.to_string()),
+    }
+}
+
+fn mark(member: &Path) -> Result<(), Box<dyn Error>> {
+    let stored = rusd_identity::load(member)?.filter(|stored| !stored.is_canary());
+    let stored = stored.ok_or(format!("{} holds no member of a rusd cluster", member.display()))?;
+    let _alone = rusd_storage::engine::lock(member)?;
+    let record = RepairRecord::load(member);
+    if record.members.as_ref().unwrap_or(&stored.founders).len() < 2 {
+        return Err("this is the only member, so it has no cluster to rejoin".into());
+    }
+    Ok(RepairRecord { must_rejoin: true, ..record }.save(member)?)
+}
