@@ -191,6 +191,14 @@ if [ "$server" = rusd ]; then
     check "that is told" fires conflict etcdMembersDown etcdNoLeader rusdHistoryConflict
     slay 8; slay 9
 
+    echo "=== damaged data"
+    start 8 8 8 --data-dir="$dir/m8.damaged"
+    check "it is written" eventually 30 eval 'e 8 put k <"$dir/value"'
+    check "it finds the damage" eventually 30 eval 'truncate -s 0 "$dir"/m8.damaged/member/state-*/*; ! e 8 endpoint hashkv'
+    scrape damaged 8
+    check "that is told" fires damaged rusdDamaged
+    slay 8
+
     echo "=== continuous backup"
     backup=(--rusd-backup-to="file://$dir/bucket/backups" --rusd-backup-plaintext --rusd-backup-hold-bytes=100000)
     start 6 6 6 "${backup[@]}"

@@ -1,4 +1,4 @@
-//! Corruption detection: when one member's MVCC history diverges, the leader detects it and raises
+//! Corruption detection without repair: when one member's MVCC history diverges, the leader raises
 //! the CORRUPT alarm, which every member obeys. A healthy cluster must never raise it.
 
 use bytes::Bytes;
@@ -72,7 +72,7 @@ fn wrong(put: Put) -> Vec<u8> {
     Proposal { command: Some(Command::Put(put)), ..Proposal::default() }.encode_to_vec()
 }
 
-async fn alarms(client: &Client) -> Option<Vec<(u64, i32)>> {
+pub async fn alarms(client: &Client) -> Option<Vec<(u64, i32)>> {
     let answer =
         client.maintenance.clone().alarm(pb::AlarmRequest::default()).await.ok()?.into_inner();
     Some(answer.alarms.into_iter().map(|alarm| (alarm.member_id, alarm.alarm)).collect())
@@ -96,7 +96,8 @@ pub async fn altered_cluster(flags: &[&str]) -> (Cluster, u64) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_diverged_member_is_detected_and_stops_serving() {
-    let (mut cluster, id) = altered_cluster(&["--corrupt-check-time=300ms"]).await;
+    let (mut cluster, id) =
+        altered_cluster(&["--rusd-repair=off", "--corrupt-check-time=300ms"]).await;
     cluster.start(1);
     cluster.wait_ready(1).await;
     let clients: Vec<Client> = (0..3).map(|member| cluster.client(member)).collect();
@@ -160,7 +161,8 @@ async fn a_diverged_member_is_detected_and_stops_serving() {
 /// Each compaction leaves a hash, and these hashes are compared without any flag.
 #[tokio::test(flavor = "multi_thread")]
 async fn compaction_hashes_are_compared_by_default() {
-    let (mut cluster, id) = altered_cluster(&["--compact-hash-check-time=300ms"]).await;
+    let (mut cluster, id) =
+        altered_cluster(&["--rusd-repair=off", "--compact-hash-check-time=300ms"]).await;
     cluster.start(1);
     cluster.wait_ready(1).await;
     let client = Client::long_timeout(&cluster.members[0].client_url());
@@ -175,7 +177,8 @@ async fn compaction_hashes_are_compared_by_default() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_diverged_member_fails_the_initial_corrupt_check() {
-    let (mut cluster, id) = altered_cluster(&["--feature-gates=InitialCorruptCheck=true"]).await;
+    let (mut cluster, id) =
+        altered_cluster(&["--rusd-repair=off", "--feature-gates=InitialCorruptCheck=true"]).await;
     cluster.start(1);
     let status = cluster.members[1].process().wait().await;
     let log = cluster.log(1);

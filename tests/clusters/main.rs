@@ -29,6 +29,7 @@ mod moving;
 mod partial;
 mod peers;
 mod pods;
+mod repair;
 mod replaced;
 mod restored;
 mod resumed;

@@ -194,6 +194,16 @@ fn members_of_three_are_replaced() {
 }
 
 #[test]
+fn members_with_damaged_logs_replace_themselves() {
+    let mut replaced = running(3, empty(3, 3, &[Damage, Write, Partition], 3, 1));
+    check(&replaced, &[]);
+    check(&running(5, empty(5, 5, &[Damage, Write], 2, 0)), &[]);
+    // Both changes are really possible.
+    replaced.before.extend([Action::Damage(2), Action::Replace(0, 2), Action::Replace(0, 2)]);
+    assert!(replaced.first_state().hosts[2].disk.is_none());
+}
+
+#[test]
 fn three_members_grow_to_five() {
     check(&running(3, empty(5, 3, &[Change, Rollback], 3, 1)), &[]);
 }

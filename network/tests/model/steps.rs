@@ -22,6 +22,7 @@ pub enum EventKind {
     Force,
     Write,
     Change,
+    Damage,
     Partition,
 }
 
@@ -52,6 +53,10 @@ pub enum Action {
     Force(usize),
     Add(usize, usize),
     Remove(usize, u64),
+    /// The host's log is damaged, so it stays down.
+    Damage(usize),
+    /// A leader makes the next change of that host's replacement: the removal, or the addition.
+    Replace(usize, usize),
     /// The host moves to the other side of the partition.
     Partition(usize),
 }
@@ -144,6 +149,7 @@ impl Scenario {
                 (Action::Wipe(at), may(EventKind::Wipe) && !is_empty && !state.has_rolled_back),
                 (Action::Restore(at), may(EventKind::Restore) && at < self.initial_members),
                 (Action::Rollback(at), may(EventKind::Rollback) && !is_empty),
+                (Action::Damage(at), may(EventKind::Damage) && !is_empty && !host.is_fenced),
                 (Action::Partition(at), may(EventKind::Partition) || host.is_partitioned),
             ];
             actions.extend(
@@ -159,6 +165,11 @@ impl Scenario {
                         .filter(|to| network.disk(*to).log.is_empty() && !is_purged)
                         .map(|to| Action::SendFirst(at, to)),
                 );
+                let asks = |other: &usize| {
+                    let other = &state.hosts[*other];
+                    other.is_damaged && other.is_partitioned == host.is_partitioned
+                };
+                actions.extend((0..self.hosts).filter(asks).map(|old| Action::Replace(at, old)));
                 // A voter publishes itself sooner than an operator can change the members.
                 let is_unpublished = |id: &u64| {
                     network.is_linked(at, *id) && network.member(at).data_dir_of(*id) == 0
@@ -272,6 +283,11 @@ impl Scenario {
                 self.commit(&mut next, at, Entry::Remove(id));
                 self.promote(&mut next, at, false, None);
             }
+            Action::Damage(at) => {
+                next = self.step(state, Action::Fence(at))?;
+                next.hosts[at].is_damaged = true;
+            }
+            Action::Replace(at, host) => return self.replace(&network, state, at, host),
             Action::Partition(at) => next.hosts[at].is_partitioned ^= true,
         }
         let is_event = matches!(
@@ -281,6 +297,7 @@ impl Scenario {
                 | Action::Rollback(_)
                 | Action::Revert(_)
                 | Action::Force(_)
+                | Action::Damage(_)
                 | Action::Write(_)
                 | Action::Add(..)
                 | Action::Remove(..)
@@ -292,6 +309,25 @@ impl Scenario {
             usize::from(matches!(action, Action::Wipe(_) | Action::Restore(_) | Action::Revert(_)));
         next.normalize();
         (next != *state).then_some(next)
+    }
+
+    /// The two changes are an operator's, but take no event.
+    fn replace(
+        &self,
+        network: &Network<'_>,
+        state: &State,
+        at: usize,
+        host: usize,
+    ) -> Option<State> {
+        let old = network.disk(host);
+        let change = if network.disk(at).log.contains(&Entry::Remove(old.id)) {
+            Action::Add(at, host)
+        } else {
+            let is_bound = network.member(at).data_dir_of(old.id) == old.data_dir;
+            let is_allowed = is_bound && network.with_voters(at, |it| it.may_replace(old.id));
+            is_allowed.then_some(Action::Remove(at, old.id))?
+        };
+        self.step(&State { events: state.events + 1, ..state.clone() }, change)
     }
 
     /// The id of a member that starts empty: the one that a peer has reserved for it, else its

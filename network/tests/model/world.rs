@@ -93,6 +93,8 @@ pub struct Host {
     pub is_elected: bool,
     /// It is fenced, and stays down until its disk is replaced.
     pub is_fenced: bool,
+    /// It is fenced by a damaged log, and asks for its replacement.
+    pub is_damaged: bool,
     /// It can reach only hosts on the same side of the partition.
     pub is_partitioned: bool,
 }

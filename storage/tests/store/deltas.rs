@@ -195,7 +195,7 @@ async fn a_damaged_delta_is_rejected_before_the_log() {
 }
 
 #[tokio::test]
-async fn a_wrong_base_stops_the_member_before_anything_is_written() {
+async fn a_wrong_base_stops_apply_before_anything_is_written() {
     let directory = tempfile::tempdir().expect("a directory");
     let mut member = Member::open(directory.path());
     let stored = incompressible(0, 3000);

@@ -19,6 +19,7 @@
 //! | `grants` | role permissions, compared with etcd's |
 //! | `revision_exhaustion` | running out of revisions |
 //! | `snapshot`, `resume` | snapshot transfer, and resuming an interrupted one |
+//! | `repair` | replacing a damaged state, and correcting a bit |
 //! | `divergence` | Raft safety checks |
 //! | `interrupted_replace` | recovery from a partial frame replacement |
 //! | `self_check` | the index checked against the disk |
@@ -41,6 +42,7 @@ mod leases;
 mod limits;
 mod online_defrag;
 mod raft;
+mod repair;
 mod resume;
 mod revision_exhaustion;
 mod scrub;

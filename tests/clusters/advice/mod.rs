@@ -143,7 +143,8 @@ async fn a_removed_member_comes_back() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_member_that_differs_is_replaced() {
-    let (mut cluster, _) = altered_cluster(&["--feature-gates=InitialCorruptCheck=true"]).await;
+    let (mut cluster, _) =
+        altered_cluster(&["--rusd-repair=off", "--feature-gates=InitialCorruptCheck=true"]).await;
     let logged = log_of_failed_start(&mut cluster, 1).await;
     obey(&mut cluster, 1, &[0, 2], &logged).await;
     wait_equal(&cluster, &[0, 1, 2]).await;

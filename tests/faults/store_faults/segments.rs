@@ -25,7 +25,7 @@ async fn a_damaged_segment_is_named_by_a_start_and_by_offline_commands() {
         ("it is missing", &|| fs::remove_file(&path).expect("it is there")),
         ("it is missing", &|| fs::remove_dir_all(store.file("state-1")).expect("it is there")),
         ("it is truncated", &|| alter(&path, |bytes| bytes.truncate(bytes.len() - 1))),
-        ("checksum", &|| alter(&path, |bytes| bytes[30_000] ^= 1)),
+        ("checksum", &|| alter(&path, |bytes| bytes[30_000] ^= 3)),
         (FIRST, &|| fs::rename(store.file(SECOND), &path).expect("it is there")),
     ];
     for (fault, damage) in cases {
@@ -61,7 +61,6 @@ async fn a_segment_that_is_truncated_in_use_fails_reads_and_is_named() {
     alter(&store.file(FIRST), Vec::clear);
     let client = Client::long_timeout(&store.cluster.members[0].client_url());
     let status = client.get("key-000").await.expect_err("its value is lost");
-    // The self-check may have stopped the member first.
     eventually("the segment's name", || async {
         let output = format!("{}{}", status.message(), store.cluster.log(0));
         output.contains(&format!("{FIRST} is damaged")).then_some(())
