@@ -303,6 +303,14 @@ groups:
         annotations:
           summary: etcd's files are damaged repeatedly, or cannot be verified.
           description: 'The log of {{ $labels.instance }} of {{ $labels.job }} names the files.'
+      - alert: rusdDamaged
+        expr: max without (condition) (rusd_damaged{job=~".*etcd.*"}) > 0
+        for: 10m
+        labels:
+          severity: critical
+        annotations:
+          summary: etcd member has damaged data.
+          description: '{{ $labels.instance }} of {{ $labels.job }} has not repaired its data. Its log says why.'
       - alert: rusdCertificateEnds
         expr: rusd_certificate_expiry_seconds{job=~".*etcd.*"} < 14 * 24 * 60 * 60
         for: 10m
