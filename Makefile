@@ -176,6 +176,10 @@ fuzz-parsers: # fuzz each parser that faces a network for MINUTES, guided by cov
 fault: ## random faults for MINUTES, with a linearizability check; SEED repeats a run
 	FAULT_MINUTES=$(MINUTES) $(cargo_test) --test faults -- --ignored --exact --nocapture mixture::a_long_mixture
 
+.PHONY: repair-demo
+repair-demo: ## flip a bit under a loaded cluster, and show its repair; ROUNDS=50 repeats it
+	REPAIR_ROUNDS=$(ROUNDS) $(cargo_test) --test clusters -- --nocapture repair::flipped_bits
+
 .PHONY: sim
 # MINUTES has a default, which must not turn the replay of one seed into a batch.
 sim_minutes = $(if $(SEED)$(SEEDS),$(if $(filter command line,$(origin MINUTES)),$(MINUTES)),$(MINUTES))

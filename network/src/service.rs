@@ -4,6 +4,7 @@
 use crate::append_window::AppendWindow;
 use crate::channel::{PeerLinks, TrafficClass};
 use crate::inbound_traffic::InboundMeter;
+use crate::local_member::LocalMember;
 use crate::membership::{self, Acknowledged, FencingReason, MemberBinding, Rejection, Verdict};
 use crate::pb::raft_internal_server::{RaftInternal, RaftInternalServer};
 use crate::peer_admission::{self, LogRateLimiter};
@@ -19,7 +20,6 @@ use rusd_storage::command::{is_intact, state};
 use rusd_storage::engine::Engine;
 use rusd_storage::raft::types::{TypeConfig, Vote};
 use rusd_storage::raft::{LeaderLogClaim, LogStore};
-use rusd_storage::transfer::Outgoing;
 use rusd_storage::types::LogPosition;
 use std::pin::Pin;
 use std::sync::Arc;
@@ -30,50 +30,6 @@ use tonic::{Request, Response, Status, Streaming};
 /// Maximum number of batches of one forward stream that wait for their entries. Beyond that the
 /// stream isn't read (backpressure).
 const MAX_PENDING_FORWARD_BATCHES: usize = 64;
-
-/// The RPC handlers that need the rest of the member.
-#[tonic::async_trait]
-pub trait LocalMember: Send + Sync + 'static {
-    /// The newest vote that this member has started to persist.
-    fn vote(&self) -> Option<Vote>;
-    /// Whether `leader` is still the leader of `term`, as far as this member knows.
-    fn confirms(&self, term: u64, leader: u64) -> bool;
-    /// Whether this member is a leader with a quorum or in contact with its leader, and so grants
-    /// no vote.
-    fn has_live_leader(&self) -> bool;
-    /// Returns a read index that was confirmed after the request of `from` arrived. `from` confirms
-    /// that this member is the leader of `granted_term`; 0 means no confirmation.
-    async fn read_index(&self, from: u64, granted_term: u64) -> Result<u64, pb::Refusal>;
-    /// Proposes on behalf of another member. Returns the rejections, once all outcomes are known.
-    async fn propose(&self, batch: Vec<pb::ForwardedProposal>) -> Vec<pb::ForwardRefusal>;
-    /// Responds to the ping of an admitted member.
-    fn ping(&self, from: u64) -> pb::PingResponse;
-    /// Makes a membership change, if this member is the leader.
-    async fn change_member(&self, request: pb::ChangeMemberRequest) -> pb::ChangeMemberResponse;
-    /// Returns the hash of this member's history.
-    async fn hash(&self, request: pb::HashQuestion) -> pb::HashAnswer;
-    /// Returns this member's log indexes and store size.
-    fn describe(&self) -> pb::DescribeResponse;
-    /// Takes a follower's report on continuous backup, and returns what this member has uploaded.
-    fn backup(&self, report: pb::BackupReport) -> pb::BackupProgress;
-    /// Returns the state for a peer's repair, if it is intact and has reached that entry.
-    async fn donate(&self, min_index: u64) -> Option<Outgoing>;
-    /// Returns a key's value at a revision.
-    async fn read_value(&self, request: pb::ReadValueRequest) -> pb::ReadValueResponse;
-    /// Starts a hash comparison. Returns whether this member would repair a difference.
-    async fn compare_state(&self) -> bool;
-    /// Replaces member `old`, if this member is the leader.
-    async fn replace(
-        &self,
-        old: u64,
-        request: pb::ReplaceRequest,
-    ) -> Result<pb::ReplaceResponse, Status>;
-    /// Renews leases and returns their remaining TTLs, if this member is the leader.
-    async fn leases(
-        &self,
-        request: pb::LeaseForwardRequest,
-    ) -> Result<pb::LeaseForwardResponse, Status>;
-}
 
 struct ServiceState {
     links: Arc<PeerLinks>,
