@@ -40,7 +40,7 @@ Usage:
 Commands:
   Inspect  status, top, ui, doctor, history, diff, version
   Operate  add, replace, rejoin, limit, gateway, grpc-proxy
-  Recover  undo, snapshot, backup, restore, utl
+  Recover  undo, snapshot, backup, restore, salvage, utl
   Install  bundle, certs, completion, check-takeover, to-etcd
 
 Common flags:

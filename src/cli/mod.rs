@@ -36,6 +36,7 @@ mod reference;
 mod rejoin;
 mod restore;
 mod restore_point;
+mod salvage;
 mod snapshot;
 mod to_etcd;
 mod utl;
@@ -68,6 +69,7 @@ const SUBCOMMANDS: &[Subcommand] = &[
     (utl::command, utl::run),
     (backup::command, backup::run),
     (restore::command, restore::run),
+    (salvage::command, salvage::run),
     (bundle::command, bundle::run),
     (certs::command, certs::run),
     (gateway::command, gateway::run),

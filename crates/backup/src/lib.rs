@@ -13,6 +13,7 @@ pub mod members;
 pub mod migrate;
 pub mod restore;
 pub mod rewrite;
+pub mod salvage;
 mod source;
 pub mod status;
 

@@ -114,7 +114,7 @@ impl Journal {
     pub fn create(directory: &Path, id: u64) -> io::Result<Self> {
         create_durably(directory)?;
         let directory = fs::canonicalize(directory)?;
-        let path = directory.join(format!("rusd-{id:016x}{SUFFIX}"));
+        let path = directory.join(file_name(id));
         let file = OpenOptions::new().create_new(true).write(true).mode(0o600).open(&path)?;
         disable_copy_on_write(&file);
         // The lock keeps a process that opens a copy of the Db from treating the file as orphaned.
@@ -302,7 +302,12 @@ pub fn keep_damaged(directory: &Path) -> Result<(), StorageError> {
     sync_directory(directory).map_err(failed("sync", directory))
 }
 
-fn list(directory: &Path) -> Vec<PathBuf> {
+pub fn file_name(id: u64) -> String {
+    format!("rusd-{id:016x}{SUFFIX}")
+}
+
+/// The journals in a directory.
+pub fn list(directory: &Path) -> Vec<PathBuf> {
     let entries = fs::read_dir(directory).into_iter().flatten().flatten();
     let is_journal = |name: &std::ffi::OsStr| {
         let id = name.to_str().and_then(|name| name.strip_prefix("rusd-")?.strip_suffix(SUFFIX));
@@ -374,6 +379,26 @@ fn read(file: &Bytes, id: u64, epoch: u64) -> (JournalContents, usize) {
         found.committed = found.committed.max(committed);
     }
     (found, at)
+}
+
+/// The entries in all intact records of the newest epoch, and the last of those records.
+pub fn carve(file: &Bytes) -> (Vec<LogEntry>, Option<RecordId>) {
+    let mut records = std::collections::BTreeMap::new();
+    let mut at = 0;
+    while let Some(header) = file.get(at..at + HEADER) {
+        // An epoch has far fewer than 2^16 records. This spares most bytes a checksum.
+        let is_plausible = header[26..32] == [0; 6] && header[8..16] != [0; 8];
+        let found = is_plausible.then(|| record_at(file, at)).flatten();
+        at += found.as_ref().map_or(1, |(_, items)| HEADER + items.len());
+        records.extend(found.map(|([id, epoch, number, ..], items)| ([id, epoch, number], items)));
+    }
+    let last = records.keys().next_back().copied();
+    let [id, epoch, _] = last.unwrap_or_default();
+    let mut contents = JournalContents::default();
+    for (_, items) in records.range([id, epoch, 0]..) {
+        contents.take(items);
+    }
+    (contents.entries, last)
 }
 
 /// Whether the file has a newer record at or after offset `end`.

@@ -22,6 +22,7 @@
 //! | `sled_reader` | read-only parser of sled's files |
 //! | `reclaim`, `relocate`, `copy` | returning space; online defragmentation |
 //! | `scrub`, `uncached` | verification of the files in use, past the page cache |
+//! | `remains` | what is readable in a damaged directory |
 //! | `space`, `headroom` | free space and disk-full protection |
 
 mod body;
@@ -49,6 +50,7 @@ mod queue;
 mod readable;
 mod reclaim;
 mod relocate;
+pub(crate) mod remains;
 mod replay;
 mod scrub;
 mod sections;

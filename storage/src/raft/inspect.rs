@@ -9,7 +9,7 @@ use crate::types::LogPosition;
 use std::path::Path;
 use std::sync::Arc;
 
-struct NoWaiters;
+pub(super) struct NoWaiters;
 
 impl ResultSink for NoWaiters {
     fn applied(&self, _: u64, _: u64, _: LogPosition, _: ApplyResult) {}

@@ -11,6 +11,7 @@ mod log_only;
 pub mod log_store;
 mod responder;
 mod revocations;
+pub mod salvage;
 mod single_member;
 mod state_machine;
 pub mod types;

@@ -21,6 +21,7 @@ mod unit;
 pub use frame_table::{DeadRecord, FrameInfo, FrameTable, Payload};
 pub use recovery::{Recovered, Recovery};
 pub use unit::find_cuts;
+pub(crate) use unit::{Change, Units};
 
 use crate::command::state::Delta;
 use crate::engine::{Engine, FRAME_BYTES_MAX, FrameId, StateFrame};

@@ -8,6 +8,7 @@
 //! | `engine`, `engine_scale` | frames: ordering and sizes |
 //! | `segments` | damaged segments, and the cleaning of freed frames |
 //! | `scrub` | files that are damaged or deleted while in use |
+//! | `salvage` | merging damaged directories |
 //! | `journal` | the write-ahead log on another disk |
 //! | `format` | compression, and the conversion between storage formats |
 //! | `untouched` | read-only and failed opens change no file |
@@ -45,6 +46,7 @@ mod raft;
 mod repair;
 mod resume;
 mod revision_exhaustion;
+mod salvage;
 mod scrub;
 mod segments;
 mod self_check;

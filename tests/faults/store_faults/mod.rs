@@ -9,6 +9,7 @@
 //! | `log_disk` | the `--wal-dir` disk is missing or has changed |
 //! | `offline` | any or none: inspection commands change nothing |
 //! | `owners` | the data dir belongs to an etcd or another member, or another process uses it |
+//! | `salvage` | every member is damaged |
 //! | `segments` | a segment is missing or damaged, or cannot be written; also while running |
 //! | `shares` | the file system lacks features of a local one |
 //! | `thin` | the disk fails writes temporarily |
@@ -20,6 +21,7 @@ mod database;
 mod log_disk;
 mod offline;
 mod owners;
+mod salvage;
 mod segments;
 mod shares;
 mod store;

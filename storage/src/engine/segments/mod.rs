@@ -19,7 +19,8 @@ mod recover;
 mod scrub;
 
 pub use correct::correct_flipped_bits;
-pub use record::Record;
+pub use manifest::{Entry as ManifestEntry, decode as decode_manifest};
+pub use record::{EXTENSION, PREFIX_BYTES, Record, file_name};
 
 use super::Options;
 use super::body::StoredPart;

@@ -99,7 +99,7 @@ pub(super) enum Kind {
     Unsupported,
 }
 
-/// A message whose checksum matches.
+/// The header of a message.
 pub(super) struct Message {
     pub kind: Kind,
     pub page: u64,
@@ -110,6 +110,12 @@ pub(super) struct Message {
 /// Decodes the message at the front of `bytes`, which end with the segment or the file. One that
 /// isn't of these `segments` is left over from an earlier use of this part of the file.
 pub(super) fn message(bytes: &[u8], segments: Range<u64>) -> Option<Message> {
+    unverified_message(bytes, segments)
+        .and_then(|(message, is_intact)| is_intact.then_some(message))
+}
+
+/// Like [`message`], but returns whether the checksum matches.
+pub(super) fn unverified_message(bytes: &[u8], segments: Range<u64>) -> Option<(Message, bool)> {
     let mut padded = [0; FIRST_READ];
     let bytes = if bytes.len() < FIRST_READ {
         padded[..bytes.len()].copy_from_slice(bytes);
@@ -137,11 +143,10 @@ pub(super) fn message(bytes: &[u8], segments: Range<u64>) -> Option<Message> {
     let mut hasher = crc32fast::Hasher::new();
     hasher.update(cursor.take(length)?);
     hasher.update(&bytes[4..header]);
-    (checksum == u64::from(!hasher.finalize())).then_some(Message {
-        kind,
-        page,
-        body: header..cursor.at,
-    })
+    Some((
+        Message { kind, page, body: header..cursor.at },
+        checksum == u64::from(!hasher.finalize()),
+    ))
 }
 
 /// A bound on the size of the message that begins with `head`, which is not verified.

@@ -12,8 +12,10 @@
 //! | `format` | the byte layout |
 //! | `table` | the page table: which messages make up each page |
 //! | `scrub` | verification while sled has the files open |
+//! | `carve` | values in a damaged file |
 //! | `tree` | keys and values |
 
+pub mod carve;
 mod format;
 pub mod scrub;
 mod table;

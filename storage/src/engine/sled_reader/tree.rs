@@ -68,6 +68,13 @@ impl Node {
     }
 }
 
+/// The values in the body of one message, if that is a leaf or a change of one.
+pub(super) fn values_of(body: &Value, is_delta: bool) -> impl Iterator<Item = Value> + use<> {
+    let mut changed = Node::default();
+    let node = if is_delta { changed.apply(body).map(|()| changed) } else { Node::decode(body) };
+    node.unwrap_or_default().values.into_values()
+}
+
 /// The page that names the root of each tree.
 const META_PAGE: u64 = 0;
 

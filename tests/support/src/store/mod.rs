@@ -169,6 +169,16 @@ impl Member {
         self.append_and_apply(payload, || {}).await
     }
 
+    /// Applies the first two entries of a new log, with this command in the first.
+    pub async fn apply_first(&mut self, command: Command) {
+        let entries = [(0, Some(command)), (1, None)].map(|(index, command)| {
+            let payload = Payload { command, membership: None };
+            Ok((Entry::new(log_id(LogPosition { term: 1, index }), payload), None))
+        });
+        let applied = self.opened.state_machine.apply(futures::stream::iter(entries));
+        applied.await.expect("no apply error");
+    }
+
     /// Appends and applies an entry. `durable` runs when the entry is on disk.
     async fn append_and_apply(
         &mut self,

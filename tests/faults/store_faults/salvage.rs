@@ -1,0 +1,78 @@
+//! `rusd salvage` on the directories of real members. `storage/tests/store/salvage.rs` tries more
+//! kinds of damage.
+
+use crate::store_faults::store::{alter, differences, tree};
+use rusd_testkit::client::Client;
+use rusd_testkit::cluster::Cluster;
+use rusd_testkit::operator::{retry, wait_equal};
+use rusd_testkit::process::{RunOutput, run};
+use rusd_testkit::values::incompressible;
+use rusd_testkit::{TEST_TIMEOUT, rusd};
+use std::path::Path;
+use std::process::Command;
+
+const KEYS: usize = 40;
+
+fn value(number: usize) -> String {
+    incompressible(number, 15_000)
+}
+
+fn rusd_in(directory: &Path, args: &[&str], code: i32) -> RunOutput {
+    let mut command = Command::new(rusd());
+    command.current_dir(directory).args(args);
+    let ended = run(command, TEST_TIMEOUT);
+    assert_eq!(ended.code, Some(code), "{args:?}: {}{}", ended.stdout, ended.stderr);
+    ended
+}
+
+/// Damages every copy of a value in a file beyond correction.
+fn ruin(path: &Path, number: usize) {
+    let part = value(number).into_bytes()[500..532].to_vec();
+    alter(path, |bytes| {
+        while let Some(at) = bytes.windows(part.len()).position(|found| found == part) {
+            bytes[at] ^= 3;
+        }
+    });
+}
+
+#[tokio::test]
+async fn three_damaged_members_give_a_snapshot_that_restores() {
+    let mut cluster = Cluster::running(3, &[]).await;
+    let client = Client::long_timeout(&cluster.members[0].client_url());
+    for number in 0..KEYS {
+        retry("a put", || client.put(format!("k{number}"), value(number))).await;
+    }
+    wait_equal(&cluster, &[0, 1, 2]).await;
+    let root = cluster.root().to_owned();
+    let paths = [0, 1, 2].map(|member| cluster.members[member].data_dir.display().to_string());
+    let [a, b, c] = paths.each_ref().map(String::as_str);
+    assert!(rusd_in(&root, &["salvage", a], 1).stderr.contains("in use"));
+    cluster.terminate(0).await;
+    cluster.kill(1);
+    cluster.kill(2);
+    for (member, path) in paths.iter().enumerate() {
+        for file in ["member/state-1/00000001.segment", "member/db-1/db"] {
+            ruin(&Path::new(path).join(file), 10 + 10 * member);
+        }
+    }
+    let before = tree(Path::new(b));
+
+    let alone = rusd_in(&root, &["salvage", a, "--output=alone.db"], 3).stdout;
+    assert!(alone.contains("lost revisions: ") && alone.contains("uncertain key: k0 "), "{alone}");
+    rusd_in(&root, &["salvage", a, "--output=kept.db", "--keep-uncertain"], 3);
+    for (file, number, is_there) in
+        [("alone.db", 0, false), ("alone.db", 30, true), ("kept.db", 0, true)]
+    {
+        let found = rusd_in(&root, &["snapshot", "get", file, &format!("k{number}")], 0).stdout;
+        assert_eq!(found.contains(&value(number)), is_there, "{file}, k{number}");
+    }
+
+    assert!(rusd_in(&root, &["salvage", a, b, c], 0).stdout.contains("Nothing is lost."));
+    assert!(rusd_in(&root, &["salvage", a, b, c], 1).stderr.contains("exists already"));
+    assert_eq!(differences(&before, &tree(Path::new(b))), Vec::<String>::new());
+    for file in ["alone.db", "salvaged.db"] {
+        rusd_in(&root, &["snapshot", "restore", file, &format!("--data-dir={file}.etcd")], 0);
+    }
+    let found = rusd_in(&root, &["snapshot", "get", "salvaged.db.etcd", "--prefix=k"], 0).stdout;
+    assert!((0..KEYS).all(|number| found.contains(&value(number))));
+}
