@@ -111,10 +111,11 @@ async fn starts_leak_nothing(starts: usize) {
         println!("{what}: fastest {:?}, median {:?}", times[0], times[times.len() / 2]);
     }
     println!("heap bytes: {heap:?}");
-    let least = |samples: &[usize]| *samples.iter().min().expect("there are samples");
+    // A single sample may be 8 MiB lower than the others.
+    let median = |samples: &[usize]| *samples.to_vec().select_nth_unstable(samples.len() / 2).1;
     // The first third fills the caches.
     let (early, late) = heap[heap.len() / 3..].split_at(heap.len() / 3);
-    assert!(least(late) <= least(early) + HEAP_SLACK_BYTES);
+    assert!(median(late) <= median(early) + HEAP_SLACK_BYTES);
 }
 
 #[test]
