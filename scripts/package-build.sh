@@ -47,7 +47,7 @@ for arch in "${archs[@]}"; do
         echo "package-build: first run: rustup target add $target" >&2
         exit 1
     fi
-    build=("${CARGO:-cargo}" build)
+    build=("${CARGO:-cargo}" rustc) link=()
     if [[ $arch = macos-* ]]; then
         # The first version that can keep preallocated blocks when a file is closed.
         build=(env MACOSX_DEPLOYMENT_TARGET=13.0 "${build[@]}")
@@ -61,9 +61,12 @@ for arch in "${archs[@]}"; do
     elif [ "$arch" = arm64 ]; then
         # GCC's helper functions for atomics call into glibc, so they don't link with musl.
         build=(env CFLAGS_aarch64_unknown_linux_musl=-mno-outline-atomics "${build[@]}")
+    else
+        # Rust's own lld merges identical functions, which generic code has many of.
+        link=(-- -C "link-arg=-B$sysroot/lib/rustlib/$host/bin/gcc-ld" -C "link-args=-fuse-ld=lld -Wl,--icf=all")
     fi
     if sha=$(git rev-parse --short=9 HEAD 2>/dev/null); then export RUSD_GIT_SHA=$sha; fi
-    "${build[@]}" --profile shipped --locked --bin rusd --target "$target"
+    "${build[@]}" --profile shipped --locked --bin rusd --target "$target" ${link[@]+"${link[@]}"}
     out=target/package/$arch
     mkdir -p "$out"
     built=${CARGO_TARGET_DIR:-target}/$target/shipped/rusd
