@@ -10,6 +10,7 @@ pub mod background;
 pub mod consensus;
 pub mod continuous;
 pub mod error;
+mod kv_hash;
 pub mod leader_change;
 pub mod leases;
 pub mod limits;

@@ -20,13 +20,15 @@
 //! alarm compares itself with its peers, and rejects reads only if it really has diverged
 //! ([`LocalCorruption`]).
 
+pub use crate::kv_hash::{local_hash, serve_hash};
+
+use crate::kv_hash::{CATCH_UP_TIMEOUT, KvHash, RPC_TIMEOUT, STEP_SLEEP_FACTOR, request_hash};
 use crate::requests::principal::Principal;
 use crate::{Server, repair};
 use futures::future::join_all;
-use rusd_network::{CallError, Client, PeerLinks, TrafficClass, pb};
+use rusd_network::pb;
 use rusd_storage::apply::State;
 use rusd_storage::command::{self, AlarmType, alarm::Action, proposal};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
@@ -37,19 +39,8 @@ const MIN_DEFAULT_INTERVAL: Duration = Duration::from_secs(300);
 /// The default interval is also at least this multiple of the last check's duration. With
 /// [`STEP_SLEEP_FACTOR`] that gives 0.1% of a core.
 const DEFAULT_INTERVAL_FACTOR: u32 = 200;
-/// A paced hash sleeps this many times as long as it works.
-const STEP_SLEEP_FACTOR: u32 = 4;
-/// Time a member has to reach the requested revision.
-const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(5);
-/// Timeout of the hash RPC. A paced hash of a full store is deliberately slow.
-pub(crate) const RPC_TIMEOUT: Duration = Duration::from_secs(600);
 /// Timeout of the hash RPC in the startup check.
 const INITIAL_RPC_TIMEOUT: Duration = Duration::from_secs(60);
-
-/// Version of the record hashing format. In format 0 the record left by `snapshot restore
-/// --bump-revision` had a value. Members must not report each other as corrupt during a rolling
-/// upgrade.
-const HASH_FORMAT: u32 = 1;
 
 /// This member's own verdict on a CORRUPT alarm that names it.
 #[derive(Debug, Default)]
@@ -61,56 +52,6 @@ impl LocalCorruption {
     /// Whether this member has diverged from the majority.
     pub fn is_corrupt(&self) -> bool {
         self.is_corrupt.load(Ordering::Relaxed)
-    }
-}
-
-/// One member's (hash, compact revision).
-pub(crate) type KvHash = (u32, i64);
-
-/// Waits for the revision and returns the local hash at it; `None` on timeout or if the revision is
-/// compacted.
-pub async fn local_hash(state: &Arc<State>, hash_request: pb::HashQuestion) -> Option<KvHash> {
-    let (revision, paced) = (hash_request.revision, hash_request.paced);
-    if revision <= 0 {
-        return None;
-    }
-    if hash_request.of_compaction {
-        return state.store().compaction_hash(revision);
-    }
-    let mut published = state.revision();
-    tokio::time::timeout(CATCH_UP_TIMEOUT, published.wait_for(|now| *now >= revision))
-        .await
-        .ok()?
-        .ok()?;
-    let store = state.store();
-    let hashed = tokio::task::spawn_blocking(move || {
-        let mut began = Instant::now();
-        store.hash_kv_in_steps(revision, &mut || {
-            if paced {
-                std::thread::sleep(began.elapsed() * STEP_SLEEP_FACTOR);
-            }
-            began = Instant::now();
-        })
-    });
-    match hashed.await.ok()? {
-        Ok((hash, compact_revision, _)) => Some((hash, compact_revision)),
-        Err(error) => {
-            tracing::debug!(%error, revision, "no hash at this revision");
-            None
-        }
-    }
-}
-
-/// Serves a peer's hash request.
-pub async fn serve_hash(state: &Arc<State>, hash_request: pb::HashQuestion) -> pb::HashAnswer {
-    if hash_request.form != HASH_FORMAT {
-        return pb::HashAnswer::default();
-    }
-    match local_hash(state, hash_request).await {
-        Some((hash, compact_revision)) => {
-            pb::HashAnswer { known: true, hash, compact_revision, form: HASH_FORMAT }
-        }
-        None => pb::HashAnswer::default(),
     }
 }
 
@@ -159,20 +100,6 @@ fn compare(me: u64, own: KvHash, others: &[(u64, Option<KvHash>)]) -> Comparison
         ),
         None => Comparison::Undecided { waiting },
     }
-}
-
-pub(crate) async fn request_hash(
-    links: &PeerLinks,
-    id: u64,
-    hash_request: pb::HashQuestion,
-    timeout: Duration,
-) -> Option<KvHash> {
-    let hash_request = pb::HashQuestion { form: HASH_FORMAT, ..hash_request };
-    let send = |mut client: Client, request| async move { client.hash(request).await };
-    let response =
-        links.call(id, TrafficClass::Forward, Some(timeout), hash_request, send).await.ok()?;
-    (response.known && response.form == HASH_FORMAT)
-        .then_some((response.hash, response.compact_revision))
 }
 
 async fn peer_hashes(
@@ -317,7 +244,7 @@ async fn check(server: &Server, kind: CheckKind) {
     match before {
         Some(Comparison::Different(whose)) => {
             for id in whose {
-                if !request_comparison(server, id).await {
+                if !repair::request_comparison(server, id).await {
                     raise(server, id).await;
                 }
             }
@@ -326,22 +253,6 @@ async fn check(server: &Server, kind: CheckKind) {
         Some(Comparison::Equal { .. }) | None => {
             tracing::warn!(?kind, "hash mismatch not confirmed: some members did not respond")
         }
-    }
-}
-
-/// Has a member compare its hash itself. Returns false if it would not repair a difference. One
-/// that does not respond is asked again after the next check.
-pub(crate) async fn request_comparison(server: &Server, id: u64) -> bool {
-    if id == server.identity.member_id {
-        return repair::suspect(server).await;
-    }
-    let links = server.consensus.links();
-    let send = |mut client: Client, request| async move { client.compare_state(request).await };
-    let request = pb::CompareStateRequest {};
-    match links.call(id, TrafficClass::Forward, Some(links.timeouts.stall), request, send).await {
-        Ok(response) => response.would_repair,
-        Err(CallError::Failed(status)) => status.code() != tonic::Code::Unimplemented,
-        Err(_) => true,
     }
 }
 
@@ -455,7 +366,6 @@ pub async fn initial_check_passes(server: &Server) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use rusd_storage::{LogPosition, raft};
 
     #[test]
     fn the_minority_is_reported_as_different() {
@@ -502,23 +412,5 @@ mod tests {
             Comparison::Equal { members: 1, waiting: true },
             "no peer to compare with"
         );
-    }
-
-    struct NullSink;
-
-    impl raft::ResultSink for NullSink {
-        fn applied(&self, _: u64, _: u64, _: LogPosition, _: command::ApplyResult) {}
-        fn advanced(&self, _: LogPosition) {}
-    }
-
-    #[tokio::test(flavor = "multi_thread")]
-    async fn only_equal_hash_formats_are_compared() {
-        let directory = tempfile::tempdir().expect("a temporary directory");
-        let opened = raft::open(directory.path(), raft::Options::default(), Arc::new(NullSink))
-            .expect("a store");
-        for (form, known) in [(0, false), (HASH_FORMAT, true), (HASH_FORMAT + 1, false)] {
-            let hash_request = pb::HashQuestion { revision: 1, form, ..Default::default() };
-            assert_eq!(serve_hash(&opened.state, hash_request).await.known, known, "form {form}");
-        }
     }
 }

@@ -21,6 +21,7 @@ pub use replace::finish_replacement;
 pub(crate) use replace::serve_replace;
 pub use startup::StartupRepair;
 pub(crate) use unblock::serve_value;
+pub(crate) use verify::request_comparison;
 
 use crate::Server;
 use futures::future::BoxFuture;

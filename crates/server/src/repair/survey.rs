@@ -1,7 +1,7 @@
 //! Finds out which peers are healthy, and which of them agree.
 
 use super::Obstacle;
-use crate::background::corruption::{KvHash, RPC_TIMEOUT, request_hash};
+use crate::kv_hash::{KvHash, RPC_TIMEOUT, request_hash};
 use futures::future::join_all;
 use rand::seq::IndexedRandom;
 use rusd_network::{Client, PeerLinks, TrafficClass, pb};

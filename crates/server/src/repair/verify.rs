@@ -3,10 +3,10 @@
 use super::survey::sharing;
 use super::{Attempts, Obstacle, is_lone, set_trust, survey, trust, wait_until};
 use crate::Server;
-use crate::background::corruption::{local_hash, request_comparison};
+use crate::kv_hash::local_hash;
 use rusd_config::RepairMode;
 use rusd_identity::repair_record::Trust;
-use rusd_network::pb;
+use rusd_network::{CallError, Client, TrafficClass, pb};
 
 /// Never returns.
 pub(super) async fn run(server: &Server) {
@@ -90,5 +90,21 @@ async fn compare(server: &Server, before: Trust, has_waited: bool) -> Option<Tru
         Some(Trust::Diverged)
     } else {
         (accepts_fewer && agreeing == healthy).then_some(Trust::Uncompared)
+    }
+}
+
+/// Has a member compare its hash itself. Returns false if it would not repair a difference. One
+/// that does not respond is asked again after the next check.
+pub(crate) async fn request_comparison(server: &Server, id: u64) -> bool {
+    if id == server.identity.member_id {
+        return super::suspect(server).await;
+    }
+    let links = server.consensus.links();
+    let send = |mut client: Client, request| async move { client.compare_state(request).await };
+    let request = pb::CompareStateRequest {};
+    match links.call(id, TrafficClass::Forward, Some(links.timeouts.stall), request, send).await {
+        Ok(response) => response.would_repair,
+        Err(CallError::Failed(status)) => status.code() != tonic::Code::Unimplemented,
+        Err(_) => true,
     }
 }
