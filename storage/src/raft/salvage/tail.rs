@@ -51,8 +51,11 @@ impl Tail {
         let committed = all.iter().flat_map(|remains| remains.committed.values().copied());
         let applied = all.iter().flat_map(|it| &it.frames).map(|frame| frame.span().last.index);
         let last = committed.chain(applied).chain(best.last_entry().map(|last| last.index)).max();
-        let is_complete =
-            last < Some(first + entries.len() as u64) && all.iter().any(|it| it.knows_end);
+        // A majority has each acknowledged entry, so an intact log that lags vouches for nothing.
+        let intact = || all.iter().filter(|it| it.knows_end);
+        let is_current = intact().any(|it| it.last_entry() == best.last_entry());
+        let is_end_known = intact().count() * 2 + usize::from(is_current) > all.len();
+        let is_complete = last < Some(first + entries.len() as u64) && is_end_known;
         Ok(Self { entries, is_complete })
     }
 
