@@ -36,7 +36,7 @@ pub fn is_foreign(config: &Config, conn: &ConnInfo, request: &Request) -> bool {
         return site != "same-origin";
     }
     let (scheme, rest) = origin.split_once("://").unwrap_or(("", origin));
-    let own = format!("{scheme}://{host}");
+    let own = format!("{}://{host}", if conn.is_tls && is_browser { "https" } else { scheme });
     let is_own = without_default_port(origin).eq_ignore_ascii_case(without_default_port(&own));
     if is_own || is_browser || text("upgrade").is_none() {
         return !is_own;
