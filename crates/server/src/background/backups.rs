@@ -51,6 +51,8 @@ enum BackupError {
     Server(#[from] Error),
     #[error("the backup thread exited")]
     Gone,
+    #[error("this member's state is damaged, or not verified yet")]
+    Damaged,
 }
 
 /// Runs until cancelled.
@@ -118,6 +120,10 @@ async fn back_up(
     server: &Arc<Server>,
     backup_dir: &Arc<BackupDir>,
 ) -> Result<BackupFile, BackupError> {
+    // It would rotate a good backup out.
+    if crate::repair::may_be_wrong(server) || crate::repair::is_damaged(server) {
+        return Err(BackupError::Damaged);
+    }
     let moment = server.consensus.pinned_state().await?;
     let (backup_dir, runtime) = (backup_dir.clone(), tokio::runtime::Handle::current());
     tokio::task::spawn_blocking(move || Ok(backup_dir.add(moment, Utc::now(), &runtime)?))
