@@ -3,7 +3,7 @@
 
 use super::backup::fail;
 use super::{EXIT_FAILURE, print};
-use clap::{Arg, ArgMatches, Command, value_parser};
+use clap::{Arg, ArgAction, ArgMatches, Command, value_parser};
 use rusd_identity::repair_record::RepairRecord;
 use std::error::Error;
 use std::path::{Path, PathBuf};
@@ -25,17 +25,25 @@ pub fn command() -> Command {
                 .value_parser(value_parser!(PathBuf))
                 .help("The member's data directory."),
         )
+        .arg(
+            Arg::new("cancel")
+                .long("cancel")
+                .action(ArgAction::SetTrue)
+                .help("Withdraw the request, unless the replacement has begun."),
+        )
 }
 
 pub fn run(matches: &ArgMatches) -> ExitCode {
     let data_dir: &PathBuf = matches.get_one("data-dir").expect("it is required");
-    match mark(&data_dir.join("member")) {
+    let must_rejoin = !matches.get_flag("cancel");
+    match mark(&data_dir.join("member"), must_rejoin) {
+        Ok(()) if !must_rejoin => print("The member keeps its ID.\n"),
         Ok(()) => print("The member rejoins under a new ID at its next start.\n"),
         Err(error) => fail(EXIT_FAILURE, &error.to_string()),
     }
 }
 
-fn mark(member: &Path) -> Result<(), Box<dyn Error>> {
+fn mark(member: &Path, must_rejoin: bool) -> Result<(), Box<dyn Error>> {
     let stored = rusd_identity::load(member)?.filter(|stored| !stored.is_canary());
     let stored = stored.ok_or(format!("{} holds no member of a rusd cluster", member.display()))?;
     let _alone = rusd_storage::engine::lock(member)?;
@@ -43,5 +51,8 @@ fn mark(member: &Path) -> Result<(), Box<dyn Error>> {
     if record.members.as_ref().unwrap_or(&stored.founders).len() < 2 {
         return Err("this is the only member, so it has no cluster to rejoin".into());
     }
-    Ok(RepairRecord { must_rejoin: true, ..record }.save(member)?)
+    if !must_rejoin && record.replacement.is_some() {
+        return Err("the replacement has begun; start the member to complete it".into());
+    }
+    Ok(RepairRecord { must_rejoin, ..record }.save(member)?)
 }

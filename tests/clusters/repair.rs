@@ -212,6 +212,35 @@ async fn a_diverged_member_is_repaired_without_an_alarm() {
     }
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn a_copy_of_a_diverged_member_does_not_outvote_the_intact_one() {
+    let (mut cluster, _) = altered_cluster(&["--corrupt-check-time=300ms"]).await;
+    cluster.terminate(2).await;
+    cluster.terminate(0).await;
+    fs::remove_file(&files(&cluster, 2, "state-")[0]).expect("a segment");
+    cluster.start(1);
+    cluster.start(2);
+    logs(&cluster, 2, "repaired the state").await;
+    cluster.start(0);
+    eventually("the alarm", || async { alarms(&cluster.client(0)).await?.pop() }).await;
+    let read = retry("a read", || async { cluster.client(0).get("k0").await }).await;
+    assert_eq!(read.as_deref(), Some(&b"right"[..]));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_mistaken_rejoin_can_be_cancelled() {
+    let mut cluster = filled(2, &[]).await;
+    cluster.terminate(1).await;
+    let directory = format!("--data-dir={}", cluster.members[1].data_dir.display());
+    assert_eq!(offline(&["rejoin", &directory]).code, Some(0));
+    cluster.start(1);
+    logs(&cluster, 1, "rusd rejoin --cancel").await;
+    cluster.kill(1);
+    assert_eq!(offline(&["rejoin", "--cancel", &directory]).code, Some(0));
+    cluster.start(1);
+    serves(&cluster, 1, 5).await;
+}
+
 /// A stopped cluster whose last write is a delta that fits only on member 0. Returns its value.
 async fn with_unfit_delta() -> (Cluster, Vec<u8>) {
     let mut cluster = Cluster::running(3, &[]).await;

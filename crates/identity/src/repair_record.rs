@@ -49,6 +49,9 @@ pub struct Replacement {
 pub struct RepairRecord {
     /// `None` before the first comparison or repair.
     pub trust: Option<Trust>,
+    /// Whether the state was copied without a majority, and no other member has confirmed it. Such
+    /// a copy is no second witness for its donor.
+    pub is_unconfirmed_copy: bool,
     /// A copy of the member list, unless it equals that of the identity file.
     pub members: Option<Vec<InitialMember>>,
     /// When the state was repaired, in Unix seconds.
@@ -106,6 +109,11 @@ impl RepairRecord {
         let cooldown = 2_u64.saturating_pow(self.futile_repairs).min(MAX_COOLDOWN_SECS);
         self.trust == Some(Trust::Unverified)
             && self.repairs.last().is_some_and(|last| last.abs_diff(now_secs()) < cooldown)
+    }
+
+    /// Whether a replacement was requested or has begun.
+    pub fn is_rejoining(&self) -> bool {
+        self.must_rejoin || self.replacement.is_some()
     }
 
     /// The record of the member that replaces this one on the same disk.

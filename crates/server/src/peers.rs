@@ -189,6 +189,7 @@ impl LocalMember for PeerHandler {
                 self.server.config.election_timeout,
             ) || !self.server.repair.condition().is_serving(),
             is_damaged: repair::is_damaged(&self.server),
+            is_unconfirmed_copy: repair::is_unconfirmed_copy(&self.server),
             revision: self.server.state.store().revision(),
             etcd_version: ETCD_VERSION.into(),
             disk_is_low: self.server.engine.is_low(),
@@ -214,7 +215,7 @@ impl LocalMember for PeerHandler {
     }
 
     async fn compare_state(&self) -> bool {
-        repair::suspect(&self.server).await
+        repair::distrust(&self.server).await
     }
 
     async fn replace(

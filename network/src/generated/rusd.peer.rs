@@ -448,6 +448,9 @@ pub struct PingResponse {
     pub is_damaged: bool,
     #[prost(int64, tag = "11")]
     pub revision: i64,
+    /// its state was fetched without a majority
+    #[prost(bool, tag = "12")]
+    pub is_unconfirmed_copy: bool,
     #[prost(message, optional, tag = "20")]
     pub inflow: ::core::option::Option<Inflow>,
     #[prost(message, optional, tag = "21")]

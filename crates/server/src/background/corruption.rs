@@ -110,11 +110,12 @@ async fn peer_hashes(
     let me = server.identity.member_id;
     // A member that has never started has no history.
     let started = server.state.members().into_iter().filter(|member| member.data_dir_id != 0);
-    let others = started.map(|member| member.id).filter(|id| *id != me);
-    join_all(others.map(|id| async move {
-        (id, request_hash(server.consensus.links(), id, hash_request, timeout).await)
-    }))
-    .await
+    let requests = started.filter(|member| member.id != me).map(|member| async move {
+        let hash = request_hash(server.consensus.links(), member.id, hash_request, timeout).await;
+        // A stopped learner must not take the majority from the voters.
+        (hash.is_some() || !member.is_learner).then_some((member.id, hash))
+    });
+    join_all(requests).await.into_iter().flatten().collect()
 }
 
 /// Requests and compares all members' hashes; `None` if there is no local hash.
@@ -242,6 +243,9 @@ async fn check(server: &Server, kind: CheckKind) {
         }
     }
     match before {
+        Some(Comparison::Different(_)) if repair::has_unconfirmed_copy(server).await => {
+            raise(server, 0).await;
+        }
         Some(Comparison::Different(whose)) => {
             for id in whose {
                 if !repair::request_comparison(server, id).await {

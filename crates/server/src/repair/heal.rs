@@ -64,13 +64,13 @@ async fn attempt(server: &Server, has_waited: bool) -> Result<(), Obstacle> {
     // Any intact copy is better than an unreadable one. A readable one yields only to a majority.
     let accepts_fewer = is_unreadable && (has_waited || survey.is_complete());
     match survey.donor(accepts_fewer).await {
-        Ok(donor) => fetch(server, donor).await,
+        Ok(donor) => fetch(server, donor, survey.lacks_witnesses()).await,
         Err(Obstacle::NoDonor) if accepts_fewer => correct(server).await,
         Err(obstacle) => unblocked.and(Err(obstacle)),
     }
 }
 
-async fn fetch(server: &Server, donor: u64) -> Result<(), Obstacle> {
+async fn fetch(server: &Server, donor: u64, is_unconfirmed: bool) -> Result<(), Obstacle> {
     // A leader needs apply for its leases, so it first gets time to hand over.
     let deadline = Instant::now() + PEER_TIMEOUT;
     while server.consensus.is_leader() && Instant::now() < deadline {
@@ -92,7 +92,11 @@ async fn fetch(server: &Server, donor: u64) -> Result<(), Obstacle> {
         }
         tick::next().await;
     }
-    update_record(server, RepairRecord::begin_repair).await;
+    update_record(server, |record| {
+        record.begin_repair();
+        record.is_unconfirmed_copy = is_unconfirmed;
+    })
+    .await;
     if between_entries(server, |state| Box::pin(state.replace_state(received))).await? {
         set_trust(server, Trust::Unverified).await;
     }

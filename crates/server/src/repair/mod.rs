@@ -158,6 +158,10 @@ impl Repair {
 /// Runs until it is cancelled. `known` is the member list of the identity file.
 pub fn run(server: &Server, known: Vec<InitialMember>) -> BoxFuture<'_, ()> {
     Box::pin(async move {
+        // Only a member that is alone now, as after a forced start, gets here with this mark.
+        if server.repair.record.borrow().is_rejoining() {
+            update_record(server, |it| (it.must_rejoin, it.replacement) = (false, None)).await;
+        }
         tokio::join!(
             track_condition(server),
             give_up_leadership(server),
@@ -178,19 +182,33 @@ pub(crate) fn may_be_wrong(server: &Server) -> bool {
     server.local_corruption.is_corrupt() || is_suspect(server)
 }
 
-/// Has this member compare its hash with its peers'. Returns whether it would repair a difference.
-pub(crate) async fn suspect(server: &Server) -> bool {
+/// Whether the state was copied without a majority, and is not confirmed yet.
+pub(crate) fn is_unconfirmed_copy(server: &Server) -> bool {
+    server.repair.record.borrow().is_unconfirmed_copy
+}
+
+/// Whether that holds for any member. A majority of equal hashes then proves nothing.
+pub(crate) async fn has_unconfirmed_copy(server: &Server) -> bool {
+    is_unconfirmed_copy(server) || survey(server).await.unconfirmed().next().is_some()
+}
+
+/// Has this member compare its hash with its peers'.
+async fn suspect(server: &Server) {
     if trust(server) == Trust::Trusted {
         set_trust(server, Trust::Uncompared).await;
     }
-    server.config.repair_mode() != RepairMode::Off
 }
 
-/// Like [`suspect`], but the member serves only afterwards.
-pub(crate) async fn distrust(server: &Server) {
-    if trust(server) != Trust::Diverged {
+/// For a member whose hash was seen to differ from a majority's. Returns whether it would repair
+/// that, in which case it serves only after a comparison of its own.
+pub(crate) async fn distrust(server: &Server) -> bool {
+    let would_repair = server.config.repair_mode() != RepairMode::Off;
+    if !would_repair {
+        suspect(server).await;
+    } else if !is_suspect(server) {
         set_trust(server, Trust::Unverified).await;
     }
+    would_repair
 }
 
 fn trust(server: &Server) -> Trust {
@@ -222,11 +240,18 @@ fn is_lone(server: &Server) -> bool {
 }
 
 async fn survey(server: &Server) -> Survey<'_> {
-    Survey::take(server.consensus.links(), &peers(server)).await
+    let peers = peers(server);
+    let survey = Survey::take(server.consensus.links(), &peers).await;
+    let learners = server.state.members().into_iter().filter(|member| member.is_learner);
+    survey.without_absent(learners.map(|member| member.id).filter(|id| peers.contains(id)))
 }
 
 async fn set_trust(server: &Server, trust: Trust) {
-    update_record(server, |record| record.trust = Some(trust)).await;
+    update_record(server, |record| {
+        record.trust = Some(trust);
+        record.is_unconfirmed_copy &= trust != Trust::Trusted;
+    })
+    .await;
 }
 
 /// Changes the record at once, and returns when it is saved. A failure costs only what it says

@@ -139,6 +139,9 @@ impl StartupRepair<'_> {
             if self.is_removed(&peers) {
                 return Err(failed(&self.directory, "an operator has removed this member"));
             }
+            if self.record.must_rejoin && self.record.replacement.is_none() {
+                reason += ". If the log is intact, `rusd rejoin --cancel` keeps the ID";
+            }
             (self.waiting)(Some(format!("waiting to rejoin under a new ID: {reason}")));
             tokio::time::sleep(attempts.next_delay()).await;
         }

@@ -6,7 +6,7 @@ use super::survey::Survey;
 use super::{Attempts, Obstacle, permit};
 use futures::future::BoxFuture;
 use rusd_config::{Config, RepairMode};
-use rusd_identity::bootstrap::{member_dir, recorded_wal_dir};
+use rusd_identity::bootstrap::{member_dir, recorded_wal_dir, was_forced};
 use rusd_identity::repair_record::{RepairRecord, Trust};
 use rusd_identity::{InitialMember, StoredIdentity, remote};
 use rusd_network::membership::{MemberBinding, Standing, Verdict};
@@ -78,14 +78,10 @@ impl<'a> StartupRepair<'a> {
     /// The replacement has failed.
     pub fn resume(mut self) -> BoxFuture<'a, Result<Option<StoredIdentity>, StorageError>> {
         Box::pin(async move {
-            if !self.record.must_rejoin && self.record.replacement.is_none() {
+            if !self.record.is_rejoining() || self.is_lone() {
                 return Ok(None);
             }
-            if !self.is_lone() {
-                return self.replace().await.map(Some);
-            }
-            let record = RepairRecord { must_rejoin: false, replacement: None, ..self.record };
-            record.save(&self.directory).map(|()| None)
+            self.replace().await.map(Some)
         })
     }
 
@@ -161,7 +157,8 @@ impl<'a> StartupRepair<'a> {
     }
 
     fn is_lone(&self) -> bool {
-        self.config.force_new_cluster || self.known_peers().next().is_none()
+        let is_forced = self.config.force_new_cluster && !was_forced(&self.directory);
+        is_forced || self.known_peers().next().is_none()
     }
 
     /// The other members, as a peer lists them now, or else as they were last known.
@@ -253,6 +250,7 @@ impl<'a> StartupRepair<'a> {
         let received =
             fetch_state(&self.links, donor, store.floor_index(), &store.engine, progress).await?;
         self.record.begin_repair();
+        self.record.is_unconfirmed_copy = survey.lacks_witnesses();
         // The old state cannot be opened, so its divergence is of no more interest.
         self.record.trust = Some(Trust::Unverified);
         self.record.save(&self.directory)?;

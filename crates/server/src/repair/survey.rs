@@ -26,6 +26,27 @@ impl<'a> Survey<'a> {
         Self { links, members: peers.len() + 1, responses }
     }
 
+    /// Leaves those of these members that do not respond out of every count.
+    pub fn without_absent(mut self, learners: impl Iterator<Item = u64>) -> Self {
+        self.members -= learners.filter(|id| !self.responds(*id)).count();
+        self
+    }
+
+    /// The peers whose state is a copy that no majority has confirmed.
+    pub fn unconfirmed(&self) -> impl Iterator<Item = u64> {
+        self.healthy().filter(|(_, response)| response.is_unconfirmed_copy).map(|(id, _)| *id)
+    }
+
+    /// Whether this many members are enough to confirm a copy, with it and its donor among them.
+    pub fn confirms_copy(&self, count: usize) -> bool {
+        count == self.members || self.is_majority(count - 1)
+    }
+
+    /// Whether too few peers can vouch for a donor.
+    pub fn lacks_witnesses(&self) -> bool {
+        !self.is_majority(self.healthy_count() - self.unconfirmed().count())
+    }
+
     fn healthy(&self) -> impl Iterator<Item = &(u64, pb::PingResponse)> {
         self.responses.iter().filter(|(_, response)| !response.is_damaged)
     }

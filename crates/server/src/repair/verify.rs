@@ -1,7 +1,9 @@
 //! Compares this member's hash with its peers', whenever its state is not trusted.
 
 use super::survey::sharing;
-use super::{Attempts, Obstacle, is_lone, set_trust, survey, trust, wait_until};
+use super::{
+    Attempts, Obstacle, is_lone, is_unconfirmed_copy, set_trust, survey, trust, wait_until,
+};
 use crate::Server;
 use crate::kv_hash::local_hash;
 use rusd_config::RepairMode;
@@ -18,9 +20,16 @@ pub(super) async fn run(server: &Server) {
     loop {
         wait_until(server, || due().is_some()).await;
         let Some(before) = due() else { continue };
+        // A pause of apply does not end it: unfit deltas would starve the comparison they ask for.
+        let repairs = server.repair.record.borrow().repairs.clone();
+        let is_obsolete = || {
+            server.engine.is_damaged()
+                || trust(server) != before
+                || server.repair.record.borrow().repairs != repairs
+        };
         let after = tokio::select! {
             biased;
-            () = wait_until(server, || due() != Some(before)) => continue,
+            () = wait_until(server, is_obsolete) => continue,
             after = decide(server, before) => after,
         };
         if after == Trust::Diverged {
@@ -67,7 +76,11 @@ async fn compare(server: &Server, before: Trust, has_waited: bool) -> Option<Tru
     let survey = survey(server).await;
     let healthy = survey.healthy_count();
     let accepts_fewer = before == Trust::Unverified && has_waited;
-    if !survey.is_majority(healthy + 1) && !accepts_fewer {
+    let is_copy = is_unconfirmed_copy(server);
+    let confirms =
+        |count| if is_copy { survey.confirms_copy(count) } else { survey.is_majority(count) };
+    let may_serve = |count| before == Trust::Unverified && survey.is_majority(count);
+    if !confirms(healthy + 1) && !may_serve(healthy + 1) && !accepts_fewer {
         return None;
     }
     // A diverged member may have more revisions than the others.
@@ -79,9 +92,11 @@ async fn compare(server: &Server, before: Trust, has_waited: bool) -> Option<Tru
     let own = own?;
     others.retain(|(_, (_, compact_revision))| *compact_revision == own.1);
     let agreeing = sharing(&others, own);
-    if survey.is_majority(agreeing + 1) {
+    others.retain(|(peer, _)| survey.unconfirmed().all(|copy| copy != *peer));
+    if confirms(agreeing + 1) {
+        let is_proven = survey.is_majority(sharing(&others, own) + usize::from(!is_copy));
         for (peer, hash) in &others {
-            if *hash != own {
+            if is_proven && *hash != own {
                 request_comparison(server, *peer).await;
             }
         }
@@ -89,7 +104,8 @@ async fn compare(server: &Server, before: Trust, has_waited: bool) -> Option<Tru
     } else if others.iter().any(|(_, hash)| survey.is_majority(sharing(&others, *hash))) {
         Some(Trust::Diverged)
     } else {
-        (accepts_fewer && agreeing == healthy).then_some(Trust::Uncompared)
+        (may_serve(agreeing + 1) || (accepts_fewer && agreeing == healthy))
+            .then_some(Trust::Uncompared)
     }
 }
 
@@ -97,7 +113,7 @@ async fn compare(server: &Server, before: Trust, has_waited: bool) -> Option<Tru
 /// that does not respond is asked again after the next check.
 pub(crate) async fn request_comparison(server: &Server, id: u64) -> bool {
     if id == server.identity.member_id {
-        return super::suspect(server).await;
+        return super::distrust(server).await;
     }
     let links = server.consensus.links();
     let send = |mut client: Client, request| async move { client.compare_state(request).await };
