@@ -12,8 +12,8 @@ use std::time::Duration;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-/// Maximum number of unsettled revokes. This also caps the expiries per tick, at 1000 per second.
-const MAX_PENDING_REVOKES: usize = 500;
+/// Maximum number of unsettled revokes. This also caps the expiries per tick, at 20,000 a second.
+const MAX_PENDING_REVOKES: usize = 10_000;
 /// A revoke with an unknown outcome is retried this long after the expiry.
 const UNKNOWN_REVOKE_RETRY_DELAY: Duration = Duration::from_secs(7);
 /// Delay before retrying a revoke that was certainly not appended.

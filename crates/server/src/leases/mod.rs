@@ -64,7 +64,7 @@ pub const TTL_MAX_SECS: i64 = 9_000_000_000;
 /// Interval between expiry checks.
 const TICK: Duration = Duration::from_millis(500);
 /// Maximum number of revokes proposed but not yet applied.
-const REVOKES_IN_FLIGHT: usize = 16;
+const REVOKES_IN_FLIGHT: usize = 256;
 /// Interval between full scans for leases whose grant was not observed.
 const RECONCILE_INTERVAL: Duration = Duration::from_secs(5);
 /// How long a keep-alive waits for this member to apply all committed entries.

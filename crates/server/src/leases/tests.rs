@@ -316,12 +316,12 @@ async fn an_expired_lease_blocks_keep_alives_and_its_revoke_is_retried() {
 async fn mass_expiry_is_paced() {
     let fixture = Fixture::leading();
     after(0.1).await;
-    for id in 1..=3000 {
+    for id in 1..=50_000 {
         fixture.grant(id, 5);
     }
     after(6.0).await;
     let left = fixture.cluster.leases.lock().len();
-    assert!((1900..3000).contains(&left), "{left} left after a second");
+    assert!((28_000..50_000).contains(&left), "{left} left after a second");
     after(5.0).await;
     assert!(fixture.cluster.leases.lock().is_empty());
     assert!(fixture.cluster.in_flight_max.load(Ordering::SeqCst) <= REVOKES_IN_FLIGHT);
