@@ -13,6 +13,7 @@
 //! locks        clients of Lock and Election that cancel and retry; mutual exclusion
 //! transfers    a snapshot transfer that is interrupted
 //! elections    before the first fault: no election without cause, and one for a transfer
+//! overload     after the last check: more writes than slow disks can take
 //! checks       progress, recovery, one leader in a term, equal hashes
 //! backup       continuous backup to `object_store`, a faulty S3, and restores from it
 //! ```
@@ -26,6 +27,7 @@ mod faults;
 mod leases;
 mod locks;
 mod membership;
+mod overload;
 mod runner;
 mod scenario;
 mod transfers;

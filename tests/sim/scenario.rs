@@ -4,7 +4,7 @@
 use crate::backup::Backup;
 use crate::cluster::{Cluster, client_url};
 use crate::world::World;
-use crate::{checks, damage, elections, faults, locks, membership, transfers};
+use crate::{checks, damage, elections, faults, locks, membership, overload, transfers};
 use futures::future::OptionFuture;
 use rand::SeedableRng;
 use rand::rngs::StdRng;
@@ -88,6 +88,9 @@ async fn drive(cluster: &Cluster, backup: Option<&Backup>, seed: u64) {
     }
     if !cluster.has_violations() {
         checks::equal_state(cluster).await;
+    }
+    if !cluster.has_violations() && backup.is_none() && overload::is_due(cluster, seed) {
+        overload::check(cluster).await;
     }
 }
 

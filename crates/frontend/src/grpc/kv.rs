@@ -14,6 +14,7 @@ use rusd_api::etcdserverpb as pb;
 use rusd_server::Error;
 use rusd_server::access::Credentials;
 use rusd_server::continuous::is_hold_ending;
+use rusd_server::requests::propose::PendingProposal;
 use rusd_server::requests::quota;
 use rusd_storage::KeyValue;
 use rusd_storage::Rejection;
@@ -78,8 +79,12 @@ impl Kv for Api {
         request: Request<pb::PutRequest>,
     ) -> Result<Response<pb::PutResponse>, Status> {
         let _step = child_spans::put(&request);
+        let deadline = deadline_of(&request);
         let (credentials, request) = unpack(request);
-        match self.propose_reserving(Command::Put(Put::try_from(request)?), &credentials).await? {
+        match self
+            .propose_reserving(Command::Put(Put::try_from(request)?), &credentials, deadline)
+            .await?
+        {
             (command::Response::Put { revision, prev_kv }, reserved) => Ok(with_reservation(
                 rusd_api::put_response(self.header(revision), prev_kv),
                 reserved,
@@ -93,9 +98,14 @@ impl Kv for Api {
         request: Request<pb::DeleteRangeRequest>,
     ) -> Result<Response<pb::DeleteRangeResponse>, Status> {
         let _step = child_spans::delete_range(&request);
+        let deadline = deadline_of(&request);
         let (credentials, request) = unpack(request);
         match self
-            .propose_reserving(Command::DeleteRange(DeleteRange::try_from(request)?), &credentials)
+            .propose_reserving(
+                Command::DeleteRange(DeleteRange::try_from(request)?),
+                &credentials,
+                deadline,
+            )
             .await?
         {
             (command::Response::DeleteRange { revision, deleted, prev_kvs }, reserved) => {
@@ -116,11 +126,12 @@ impl Kv for Api {
         request: Request<pb::TxnRequest>,
     ) -> Result<Response<pb::TxnResponse>, Status> {
         let _step = child_spans::txn(&request);
+        let deadline = deadline_of(&request);
         let (credentials, request) = unpack(request);
         if !is_large_txn(&request) {
-            return self.serve_txn(request, &credentials).await;
+            return self.serve_txn(request, &credentials, deadline).await;
         }
-        let mut outcome = Box::pin(self.serve_txn(request, &credentials));
+        let mut outcome = Box::pin(self.serve_txn(request, &credentials, deadline));
         std::future::poll_fn(|cx| run_blocking(|| outcome.as_mut().poll(cx))).await
     }
 
@@ -163,6 +174,10 @@ fn is_large_txn(txn: &pb::TxnRequest) -> bool {
     count(txn, 0) > LARGE_TXN_OPS
 }
 
+fn deadline_of<T>(request: &Request<T>) -> Option<tokio::time::Instant> {
+    super::deadline::of(request.metadata().as_ref()).ok().flatten()
+}
+
 impl Api {
     /// Reserves memory for a command's response, then proposes it. If none is available, the
     /// command is rejected and nothing is written.
@@ -170,6 +185,7 @@ impl Api {
         &self,
         command: Command,
         credentials: &Credentials,
+        deadline: Option<tokio::time::Instant>,
     ) -> Result<(command::Response, Option<Arc<Reservation>>), Status> {
         let principal = self.access.write(credentials, &command).await?;
         let deletes = rusd_server::limits::admit(&self.server, &command)?;
@@ -191,7 +207,8 @@ impl Api {
             .await?;
         }
         let reserved = self.reserve(bytes).await?;
-        let response = self.server.propose.submit(command, &principal).await?;
+        let pending = PendingProposal::until(deadline);
+        let response = self.server.propose.submit_tracked(command, &principal, pending).await?;
         credentials.audit(|call| call.applied(&response));
         deletes.charge(&response);
         Ok((response, reserved))
@@ -201,6 +218,7 @@ impl Api {
         &self,
         request: pb::TxnRequest,
         credentials: &Credentials,
+        deadline: Option<tokio::time::Instant>,
     ) -> Result<Response<pb::TxnResponse>, Status> {
         let reads = reads_only(&request);
         let txn = rusd_api::txn(request, self.server.config.max_txn_ops)?;
@@ -215,7 +233,7 @@ impl Api {
                     .read_only_txn()
                     .ended(self.local_txn(txn, credentials).await)?
             }
-            None => self.propose_reserving(Command::Txn(txn), credentials).await?,
+            None => self.propose_reserving(Command::Txn(txn), credentials, deadline).await?,
         };
         match response {
             command::Response::Txn { revision, succeeded, responses } => {

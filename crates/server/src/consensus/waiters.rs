@@ -249,6 +249,17 @@ impl Waiter {
         (&mut self.receiver).await.unwrap_or(Err(ProposalFailure::Stopped))
     }
 
+    /// Waits for the result, but not beyond the next term or snapshot, after which none may come.
+    pub(crate) async fn applies_in_epoch(mut self) -> bool {
+        let mut epoch = self.waiters.epoch.subscribe();
+        // A rejection may have been received already.
+        !self.receiver.is_terminated()
+            && tokio::select! {
+                outcome = self.outcome() => outcome.is_ok(),
+                _ = epoch.changed() => false,
+            }
+    }
+
     /// Must be called after a rejection, before retrying the proposal.
     pub fn rearm(&mut self) {
         self.receiver = self.waiters.arm(self.sequence);

@@ -1,58 +1,210 @@
-//! Admission control: bounds the memory of in-flight proposals. Until it is applied locally, a
-//! request is in memory twice, decoded and encoded; the log's queue holds a third copy until it is
-//! on disk.
+//! Admission control: lets only as much into the log as the cluster applies in time. An entry
+//! costs its work even if its client has left; a request that waits here costs nothing.
+//!
+//! ```text
+//! request -> queue (FIFO, until its deadline is near) -> window (until its entry is applied)
+//! ```
+//!
+//! The window holds what was applied during the last quarter of a timeout. By Little's law an
+//! admitted request then takes about that long, whichever of disk, network and CPU is the limit.
+//!
+//! A burst only waits. Once a request has waited in vain, the lane is overloaded, and refuses at
+//! once what it expects to wait for long.
 
 use crate::Error;
+use parking_lot::Mutex;
+use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
-use tokio::sync::{Semaphore, SemaphorePermit};
+use tokio::sync::oneshot;
+use tokio::time::Instant;
 
-/// Smaller requests never wait for memory; they are rejected if there is none.
-const LARGE_BYTES: usize = 64 << 10;
-/// Number of copies of a request in memory.
+/// Requests of this size have their own lane, so that small ones never queue behind them.
+const LARGE_BYTES: usize = 4 << 10;
+/// The fixed work of a request, as bytes.
+const REQUEST_COST: usize = 512;
+/// Fills one sync of the log. Below it nothing waits, and nothing is refused.
+const MIN_WINDOW: usize = 2 << 20;
+/// More would add latency and no throughput.
+const MAX_WINDOW: usize = 32 << 20;
+/// The window's share of a timeout is one in this many.
+const WINDOWS_PER_TIMEOUT: u32 = 4;
+/// An admitted request is in memory decoded, encoded and in the log's queue.
 const COPIES: usize = 3;
-/// Minimum size of each of the two pools.
-const MIN_POOL_BYTES: u64 = 32 << 20;
-/// Maximum size of each of the two pools.
-const MAX_POOL_BYTES: u64 = 512 << 20;
 
-/// Memory budget for proposals. Small and large requests have separate pools, so small ones never
-/// queue behind large ones.
-pub struct ProposalBudget {
-    kib: usize,
-    small: Semaphore,
-    large: Semaphore,
+/// The two lanes of a member.
+pub(crate) struct Admission {
+    small: Arc<Lane>,
+    large: Arc<Lane>,
+    memory_bytes: usize,
 }
 
-impl ProposalBudget {
-    /// Creates the budget for a process with this memory limit.
-    pub fn new(memory_bytes: u64) -> Self {
-        let kib = ((memory_bytes / 8).clamp(MIN_POOL_BYTES, MAX_POOL_BYTES) >> 10) as usize;
-        Self { kib, small: Semaphore::new(kib), large: Semaphore::new(kib) }
+struct Lane {
+    request_timeout: Duration,
+    max_wait: Duration,
+    max_window: usize,
+    max_queued: usize,
+    load: Mutex<Load>,
+}
+
+struct Load {
+    in_flight: usize,
+    queued: usize,
+    queue: BTreeMap<u64, Queued>,
+    next_ticket: u64,
+    /// Applied cost per second, as an exponential average, and when it was last updated.
+    rate: (f64, Instant),
+    /// How long the last request took from its admission.
+    latency: Duration,
+    overloaded_until: Instant,
+}
+
+struct Queued {
+    cost: usize,
+    timeout: Duration,
+    admitted: oneshot::Sender<()>,
+}
+
+/// A place in the queue, and then in the window. Dropping it frees the place.
+pub(crate) struct Permit {
+    lane: Arc<Lane>,
+    ticket: u64,
+    cost: usize,
+    since: Instant,
+    is_applied: bool,
+}
+
+impl Admission {
+    pub fn new(memory_limit_bytes: u64, request_timeout: Duration) -> Self {
+        let memory_bytes = (memory_limit_bytes / 8).clamp(32 << 20, 512 << 20) as usize;
+        let max_window = MAX_WINDOW.min(memory_bytes / COPIES);
+        let lane = |max_wait, max_window, max_queued| {
+            let load = Mutex::new(Load {
+                in_flight: 0,
+                queued: 0,
+                queue: BTreeMap::new(),
+                next_ticket: 0,
+                rate: (0.0, Instant::now()),
+                latency: Duration::ZERO,
+                overloaded_until: Instant::now(),
+            });
+            Arc::new(Lane { request_timeout, max_wait, max_window, max_queued, load })
+        };
+        Self {
+            small: lane(request_timeout * 2 / 3, max_window / 4, memory_bytes / COPIES),
+            large: lane(request_timeout, max_window, memory_bytes * 2),
+            memory_bytes,
+        }
     }
 
-    /// Returns an upper bound on the total size of admitted requests.
-    pub fn bytes(&self) -> usize {
-        self.kib << 10
+    /// The memory that admitted requests may take.
+    pub fn memory_bytes(&self) -> usize {
+        self.memory_bytes
     }
 
-    /// Reserves memory for a request of `bytes`, until the permit is dropped. A request larger than
-    /// the pool waits for the whole pool.
+    /// Waits until a request of `bytes` may be proposed. `deadline` is its client's.
     ///
     /// # Errors
-    /// No memory became free within `timeout`. Nothing was proposed.
-    pub async fn claim(
-        &self,
-        bytes: usize,
-        timeout: Duration,
-    ) -> Result<SemaphorePermit<'_>, Error> {
-        let wanted = u32::try_from((bytes.saturating_mul(COPIES) >> 10).clamp(1, self.kib))
-            .unwrap_or(u32::MAX);
-        if bytes < LARGE_BYTES {
-            return self.small.try_acquire_many(wanted).map_err(|_| Error::TooManyRequests);
+    /// It would not finish in time.
+    pub async fn admit(&self, bytes: usize, deadline: Option<Instant>) -> Result<Permit, Error> {
+        let lane = if bytes < LARGE_BYTES { &self.small } else { &self.large };
+        let (mut permit, waiting) = lane.enter(bytes + REQUEST_COST, deadline)?;
+        let Some((admitted, patience)) = waiting else { return Ok(permit) };
+        // Few requests wait, so the others do not carry the timer.
+        if Box::pin(tokio::time::timeout(patience, admitted)).await.is_err() {
+            return Err(lane.refuse(&mut lane.load.lock()));
         }
-        match tokio::time::timeout(timeout, self.large.acquire_many(wanted)).await {
-            Ok(permit) => Ok(permit.expect("never closed")),
-            Err(_) => Err(Error::TooManyRequests),
+        permit.since = Instant::now();
+        Ok(permit)
+    }
+}
+
+/// The signal of admission, and how long to wait for it.
+type Waiting = (oneshot::Receiver<()>, Duration);
+
+impl Lane {
+    fn enter(
+        self: &Arc<Self>,
+        cost: usize,
+        deadline: Option<Instant>,
+    ) -> Result<(Permit, Option<Waiting>), Error> {
+        let now = Instant::now();
+        let left = deadline.map_or(Duration::MAX, |deadline| deadline - now);
+        let timeout = left.min(self.request_timeout);
+        let mut load = self.load.lock();
+        load.next_ticket += 1;
+        let ticket = load.next_ticket;
+        let permit = || Permit { lane: self.clone(), ticket, cost, since: now, is_applied: false };
+        if load.queue.is_empty() && self.has_room(&load, timeout, now) {
+            load.in_flight += cost;
+            return Ok((permit(), None));
+        }
+        let reserve = (load.latency * 3 / 2).max(timeout / 10);
+        let patience = left.saturating_sub(reserve).min(self.max_wait);
+        let is_late = load.queued as f64 > self.rate(&load, now) * patience.as_secs_f64() / 2.0;
+        if load.queued > self.max_queued || (is_late && now < load.overloaded_until) {
+            return Err(self.refuse(&mut load));
+        }
+        let (admitted, receiver) = oneshot::channel();
+        load.queue.insert(ticket, Queued { cost, timeout, admitted });
+        load.queued += cost;
+        Ok((permit(), Some((receiver, patience))))
+    }
+
+    /// The time constant of the rate, in seconds.
+    fn period(&self) -> f64 {
+        (self.request_timeout / WINDOWS_PER_TIMEOUT).as_secs_f64()
+    }
+
+    fn rate(&self, load: &Load, now: Instant) -> f64 {
+        load.rate.0 * (-(now - load.rate.1).as_secs_f64() / self.period()).exp()
+    }
+
+    fn has_room(&self, load: &Load, timeout: Duration, now: Instant) -> bool {
+        let window = || self.rate(load, now) * (timeout / WINDOWS_PER_TIMEOUT).as_secs_f64();
+        load.in_flight < MIN_WINDOW || load.in_flight < self.max_window.min(window() as usize)
+    }
+
+    fn refuse(&self, load: &mut Load) -> Error {
+        let now = Instant::now();
+        if now >= std::mem::replace(&mut load.overloaded_until, now + self.request_timeout) {
+            tracing::warn!(
+                queued_bytes = load.queued,
+                applied_bytes_per_second = self.rate(load, now) as u64,
+                "overloaded: refusing writes that would not finish in time"
+            );
+        }
+        Error::TooManyRequests
+    }
+}
+
+impl Permit {
+    /// Frees the place, and counts the request as work done.
+    pub fn applied(mut self) {
+        self.is_applied = true;
+    }
+}
+
+impl Drop for Permit {
+    fn drop(&mut self) {
+        let lane = &self.lane;
+        let mut load = lane.load.lock();
+        let now = Instant::now();
+        match load.queue.remove(&self.ticket) {
+            Some(_) => load.queued -= self.cost,
+            None => load.in_flight -= self.cost,
+        }
+        if self.is_applied {
+            load.rate = (lane.rate(&load, now) + self.cost as f64 / lane.period(), now);
+            load.latency = now - self.since;
+        }
+        while load.queue.values().next().is_some_and(|it| lane.has_room(&load, it.timeout, now))
+            && let Some((_, next)) = load.queue.pop_first()
+        {
+            load.queued -= next.cost;
+            load.in_flight += next.cost;
+            // If its request has just ended, its permit frees the place.
+            let _ = next.admitted.send(());
         }
     }
 }
@@ -60,20 +212,47 @@ impl ProposalBudget {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use futures::future::join_all;
+    use tokio::time::sleep;
+
+    const TIMEOUT: Duration = Duration::from_secs(7);
+    const VALUE_BYTES: usize = 100_000;
+    /// The disk takes 100 values a second.
+    const WRITE_TIME: Duration = Duration::from_millis(10);
+
+    /// Offers puts at a fixed interval. Returns for each whether it succeeded, and its latency.
+    async fn offer(count: u32, interval: Duration, timeout: Duration) -> Vec<(bool, Duration)> {
+        let (admission, disk) = (Admission::new(8 << 30, TIMEOUT), tokio::sync::Mutex::new(()));
+        let results = join_all((0..count).map(async |number| {
+            sleep(interval * number).await;
+            let begun = Instant::now();
+            let Ok(permit) = admission.admit(VALUE_BYTES, Some(begun + timeout)).await else {
+                assert!(admission.admit(100, None).await.is_ok(), "a small one gets through");
+                return (false, begun.elapsed());
+            };
+            let _turn = disk.lock().await;
+            sleep(WRITE_TIME).await;
+            permit.applied();
+            (begun.elapsed() <= timeout, begun.elapsed())
+        }))
+        .await;
+        let load = admission.large.load.lock();
+        assert_eq!((load.in_flight, load.queued), (0, 0));
+        results
+    }
 
     #[tokio::test(start_paused = true)]
-    async fn large_requests_queue_and_small_ones_never_wait() {
-        let budget = ProposalBudget::new(0);
-        let claim = |bytes| budget.claim(bytes, Duration::from_secs(7));
-        let first = claim(40 << 20).await.expect("it is alone");
-        assert!(matches!(claim(LARGE_BYTES).await, Err(Error::TooManyRequests)));
-        let small = claim(1000).await.expect("it doesn't wait");
-        drop(first);
-        assert!(claim(LARGE_BYTES).await.is_ok());
-        let mut many = vec![small];
-        while let Ok(one) = claim(1000).await {
-            many.push(one);
+    async fn ten_times_the_capacity_keeps_the_rate_and_is_refused_at_once() {
+        for timeout in [1, 5, 60].map(Duration::from_secs) {
+            let results = offer(30_000, WRITE_TIME / 10, timeout).await;
+            let successes = results.iter().filter(|(is_ok, _)| *is_ok).count();
+            assert!(successes > 2600, "{successes} of 3000 within {timeout:?}");
+            assert!(results[20_000..].iter().all(|(is_ok, latency)| *is_ok || latency.is_zero()));
         }
-        assert_eq!(many.len() as u64, (MIN_POOL_BYTES >> 10) / 2, "a few KiB for each");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_burst_that_fits_the_timeout_is_not_refused() {
+        assert!(offer(650, Duration::ZERO, TIMEOUT).await.iter().all(|(is_ok, _)| *is_ok));
     }
 }

@@ -15,12 +15,16 @@
 //! A compare-and-swap is encoded as a delta last, so every check counts its plain size. If the
 //! leader cannot verify a forwarded delta, it appends nothing, and gets the whole value.
 
+mod pending;
+
+pub use pending::PendingProposal;
+
 use crate::Error;
 use crate::consensus::Consensus;
 use crate::consensus::waiters::{ProposalFailure, Waiter, Waiters};
 use crate::leader_change::LeaderView;
 use crate::requests::RequestMetrics;
-use crate::requests::admission::ProposalBudget;
+use crate::requests::admission::Admission;
 use crate::requests::principal::Principal;
 use crate::requests::version_gate::VersionGate;
 use futures::StreamExt;
@@ -48,6 +52,8 @@ use std::time::{Duration, Instant};
 const MAX_APPLY_BACKLOG: u64 = 5000;
 /// The limit for lease revokes. They free resources, so it is higher, as in etcd.
 const MAX_PRIORITY_APPLY_BACKLOG: u64 = 10_000;
+/// No larger command bypasses admission control.
+const MAX_PRIORITY_BYTES: usize = 512;
 /// Maximum number of requests waiting on this member.
 const MAX_WAITERS: usize = 100_000;
 /// Delay before retrying a rejected proposal; a leader change cuts it short.
@@ -68,31 +74,10 @@ struct ProposerInner {
     engine: Engine,
     version_gate: VersionGate,
     is_state_trusted: AtomicBool,
-    budget: ProposalBudget,
+    admission: Admission,
     request_bytes_max: usize,
     request_timeout: Duration,
     election_timeout: Duration,
-}
-
-/// A proposal that may still commit after its request has timed out or was cancelled.
-#[derive(Default)]
-pub struct PendingProposal {
-    waiter: Option<Waiter>,
-    maybe_appended: AtomicBool,
-}
-
-impl PendingProposal {
-    /// Whether it was sent to a leader, and has no outcome yet.
-    pub fn may_commit(&self) -> bool {
-        self.waiter.is_some() && self.maybe_appended.load(Ordering::Relaxed)
-    }
-
-    /// Waits for its response; `None` if it has no effect. It is not resubmitted, so this never
-    /// returns if it was lost.
-    pub async fn response(self) -> Option<Response> {
-        let may_commit = self.may_commit();
-        self.waiter.filter(|_| may_commit)?.outcome().await.ok()?.ok()
-    }
 }
 
 /// Passes the leader's rejections to the waiters, and records when the forwarding stream last
@@ -141,7 +126,7 @@ impl Proposer {
             engine,
             version_gate,
             is_state_trusted: AtomicBool::new(false),
-            budget: ProposalBudget::new(config.memory_limit_bytes),
+            admission: Admission::new(config.memory_limit_bytes, config.request_timeout()),
             request_bytes_max: config.max_request_bytes,
             request_timeout: config.request_timeout(),
             election_timeout: config.election_timeout,
@@ -196,17 +181,24 @@ impl Proposer {
     ) -> Result<Response, Error> {
         let inner = &*self.0;
         let (waiter, mut proposal, bytes) = inner.build_proposal(command, principal)?;
-        let _reserved = inner.budget.claim(bytes, inner.request_timeout).await?;
+        let PendingProposal { waiter: tracked, maybe_appended, deadline, permit } =
+            pending.borrow_mut();
+        if proposal.command.as_ref().is_some_and(is_load) || bytes > MAX_PRIORITY_BYTES {
+            let admitted = inner.admission.admit(bytes, *deadline).await?;
+            *permit = Some((admitted, tokio::time::Instant::now() + inner.request_timeout * 2));
+        }
         let begin = Instant::now();
         let proposing = inner.requests.propose(proposal.command.as_ref());
-        let PendingProposal { waiter: tracked, maybe_appended } = pending.borrow_mut();
         let result = tokio::time::timeout(
             inner.request_timeout,
             inner.drive(tracked.insert(waiter), &mut proposal, maybe_appended),
         )
         .await;
-        if result.is_ok() {
+        if let Ok(outcome) = &result {
             *tracked = None;
+            if let Some((permit, _)) = permit.take().filter(|_| outcome.is_ok()) {
+                permit.applied();
+            }
         }
         let response = proposing.ended(match result {
             Ok(Ok(result)) => result.map_err(Error::from),
@@ -370,6 +362,13 @@ async fn load_prev_values(response: Response) -> Result<Response, Error> {
     }
 }
 
+/// Whether a command waits for admission. The others free resources or administer the cluster, so
+/// they must get through an overload.
+fn is_load(command: &proposal::Command) -> bool {
+    use proposal::Command::{DeleteRange, LeaseGrant, Put, Txn};
+    matches!(command, Put(_) | DeleteRange(_) | Txn(_) | LeaseGrant(_))
+}
+
 /// Encodes or verifies the deltas of values of this size.
 fn run_sized<T>(bytes: u64, work: impl FnOnce() -> T) -> T {
     if bytes >= BLOCKING_DELTA_BYTES { run_blocking(work) } else { work() }
@@ -403,7 +402,7 @@ impl ProposerInner {
             MAX_APPLY_BACKLOG
         };
         // While the disk hangs, requests time out but their entries stay queued.
-        let stuck = self.engine.waiting_log_bytes() > self.budget.bytes();
+        let stuck = self.engine.waiting_log_bytes() > self.admission.memory_bytes();
         if stuck || self.waiters.len() >= MAX_WAITERS || self.consensus.backlog() > backlog_max {
             return Err(Error::TooManyRequests);
         }

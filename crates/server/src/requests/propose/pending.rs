@@ -1,0 +1,53 @@
+//! A proposal that outlives its request.
+
+use crate::consensus::waiters::Waiter;
+use crate::requests::admission::Permit;
+use rusd_storage::command::Response;
+use std::sync::atomic::{AtomicBool, Ordering};
+use tokio::time::Instant;
+
+/// A proposal that may still commit after its request has timed out or was cancelled.
+#[derive(Default)]
+pub struct PendingProposal {
+    pub(super) waiter: Option<Waiter>,
+    pub(super) maybe_appended: AtomicBool,
+    pub(super) deadline: Option<Instant>,
+    /// Its place in admission control, and when it counts as lost without proof.
+    pub(super) permit: Option<(Permit, Instant)>,
+}
+
+impl PendingProposal {
+    /// For a request whose client waits until `deadline`.
+    pub fn until(deadline: Option<Instant>) -> Self {
+        Self { waiter: None, maybe_appended: AtomicBool::new(false), deadline, permit: None }
+    }
+
+    /// Whether it was sent to a leader, and has no outcome yet.
+    pub fn may_commit(&self) -> bool {
+        self.waiter.is_some() && self.maybe_appended.load(Ordering::Relaxed)
+    }
+
+    /// Waits for its response; `None` if it has no effect. It is not resubmitted, so this never
+    /// returns if it was lost.
+    pub async fn response(mut self) -> Option<Response> {
+        let may_commit = self.may_commit();
+        self.waiter.take().filter(|_| may_commit)?.outcome().await.ok()?.ok()
+    }
+}
+
+impl Drop for PendingProposal {
+    /// The entry still costs its work, so it keeps its place. Otherwise clients that give up and
+    /// retry would fill the log without limit.
+    fn drop(&mut self) {
+        if self.may_commit()
+            && let Some((waiter, (permit, expiry))) = self.waiter.take().zip(self.permit.take())
+            && let Ok(runtime) = tokio::runtime::Handle::try_current()
+        {
+            runtime.spawn(async move {
+                if tokio::time::timeout_at(expiry, waiter.applies_in_epoch()).await == Ok(true) {
+                    permit.applied();
+                }
+            });
+        }
+    }
+}

@@ -1,0 +1,64 @@
+//! A phase in which writers that retry offer far more than the slow disks can take. Most of what is
+//! applied must be acknowledged, small writes must get through, and the leader must stay.
+
+use crate::checks;
+use crate::cluster::{Cluster, connect, request, request_over};
+use crate::faults;
+use rusd_sim::protocol::{Disk, MILLISECOND};
+use rusd_testkit::values::incompressible;
+use std::cell::Cell;
+use std::time::{Duration, Instant};
+
+const WRITERS: usize = 90;
+const VALUE_BYTES: usize = 400_000;
+const DURATION: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(30);
+
+/// Whether this seed has the phase. It takes as long as several other runs.
+pub fn is_due(cluster: &Cluster, seed: u64) -> bool {
+    let world = &cluster.world;
+    seed % 12 == 4
+        && cluster.members().len() <= 3
+        && !world.has_mixed_timeouts
+        && world.election_timeout >= Duration::from_secs(1)
+}
+
+/// The cluster must be idle and healthy.
+pub async fn check(cluster: &Cluster) {
+    println!("OVERLOAD");
+    let members = cluster.members();
+    let progress = async || {
+        let status = request(members[0], TIMEOUT, async |client| client.status().await).await;
+        status.map(|it| (it.raft_term, it.header.unwrap_or_default().revision)).unwrap_or_default()
+    };
+    let (term, revision) = progress().await;
+    for seat in &members {
+        cluster.set_disk(*seat, Disk { sync_time: 300 * MILLISECOND, fault: None });
+    }
+    let (end, acknowledged) = (Instant::now() + DURATION, Cell::new(0));
+    let writers = (0..=WRITERS).map(async |number| {
+        let client = connect(members[number % members.len()], TIMEOUT);
+        let is_small = number == WRITERS;
+        let value = incompressible(number, if is_small { 100 } else { VALUE_BYTES });
+        while Instant::now() < end {
+            let put = request_over(client.clone(), TIMEOUT, async |client| {
+                client.put("other/overload", value.clone()).await
+            });
+            match put.await {
+                Ok(_) => acknowledged.set(acknowledged.get() + 1),
+                Err(error) if is_small => cluster.violation(format!("a small put: {error}")),
+                Err(_) => {}
+            }
+            tokio::time::sleep(Duration::from_secs(3)).await;
+        }
+    });
+    futures::future::join_all(writers).await;
+    let after = progress().await;
+    let (acknowledged, applied) = (acknowledged.get(), after.1 - revision);
+    println!("OVERLOAD: {acknowledged} of {applied} applied writes were acknowledged");
+    if after.0 != term || acknowledged * 10 < applied * 8 {
+        cluster.violation(format!("overload wasted writes, or ended term {term}: {after:?}"));
+    }
+    faults::heal(cluster);
+    checks::recovery(cluster).await;
+}
