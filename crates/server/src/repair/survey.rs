@@ -37,9 +37,8 @@ impl<'a> Survey<'a> {
         self.healthy().filter(|(_, response)| response.is_unconfirmed_copy).map(|(id, _)| *id)
     }
 
-    /// Whether this many members are enough to confirm a copy, with it and its donor among them.
-    pub fn confirms_copy(&self, count: usize) -> bool {
-        count == self.members || self.is_majority(count - 1)
+    pub fn is_everyone(&self, count: usize) -> bool {
+        count == self.members
     }
 
     /// Whether too few peers can vouch for a donor.

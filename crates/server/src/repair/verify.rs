@@ -77,10 +77,10 @@ async fn compare(server: &Server, before: Trust, has_waited: bool) -> Option<Tru
     let healthy = survey.healthy_count();
     let accepts_fewer = before == Trust::Unverified && has_waited;
     let is_copy = is_unconfirmed_copy(server);
-    let confirms =
-        |count| if is_copy { survey.confirms_copy(count) } else { survey.is_majority(count) };
+    let witnesses = healthy - survey.unconfirmed().count() + usize::from(!is_copy);
+    let may_confirm = survey.is_majority(witnesses) || survey.is_everyone(healthy + 1);
     let may_serve = |count| before == Trust::Unverified && survey.is_majority(count);
-    if !confirms(healthy + 1) && !may_serve(healthy + 1) && !accepts_fewer {
+    if !may_confirm && !may_serve(healthy + 1) && !accepts_fewer {
         return None;
     }
     // A diverged member may have more revisions than the others.
@@ -93,10 +93,10 @@ async fn compare(server: &Server, before: Trust, has_waited: bool) -> Option<Tru
     others.retain(|(_, (_, compact_revision))| *compact_revision == own.1);
     let agreeing = sharing(&others, own);
     others.retain(|(peer, _)| survey.unconfirmed().all(|copy| copy != *peer));
-    if confirms(agreeing + 1) {
-        let is_proven = survey.is_majority(sharing(&others, own) + usize::from(!is_copy));
+    let is_proven = survey.is_majority(sharing(&others, own) + usize::from(!is_copy));
+    if is_proven || survey.is_everyone(agreeing + 1) {
         for (peer, hash) in &others {
-            if is_proven && *hash != own {
+            if *hash != own {
                 request_comparison(server, *peer).await;
             }
         }
