@@ -57,6 +57,8 @@ struct Load {
     /// How long the last request took from its admission.
     latency: Duration,
     overloaded_until: Instant,
+    /// The overload concerns timeouts up to about this one, so an impatient client affects no other.
+    missed_timeout: Duration,
 }
 
 struct Queued {
@@ -87,6 +89,7 @@ impl Admission {
                 rate: (0.0, Instant::now()),
                 latency: Duration::ZERO,
                 overloaded_until: Instant::now(),
+                missed_timeout: Duration::ZERO,
             });
             Arc::new(Lane { request_timeout, max_wait, max_window, max_queued, load })
         };
@@ -109,18 +112,22 @@ impl Admission {
     pub async fn admit(&self, bytes: usize, deadline: Option<Instant>) -> Result<Permit, Error> {
         let lane = if bytes < LARGE_BYTES { &self.small } else { &self.large };
         let (mut permit, waiting) = lane.enter(bytes + REQUEST_COST, deadline)?;
-        let Some((admitted, patience)) = waiting else { return Ok(permit) };
+        let Some(Waiting { admitted, patience, timeout }) = waiting else { return Ok(permit) };
         // Few requests wait, so the others do not carry the timer.
         if Box::pin(tokio::time::timeout(patience, admitted)).await.is_err() {
-            return Err(lane.refuse(&mut lane.load.lock()));
+            return Err(lane.refuse(&mut lane.load.lock(), timeout));
         }
         permit.since = Instant::now();
         Ok(permit)
     }
 }
 
-/// The signal of admission, and how long to wait for it.
-type Waiting = (oneshot::Receiver<()>, Duration);
+struct Waiting {
+    admitted: oneshot::Receiver<()>,
+    /// The part of `timeout` that the request may spend in the queue.
+    patience: Duration,
+    timeout: Duration,
+}
 
 impl Lane {
     fn enter(
@@ -142,13 +149,14 @@ impl Lane {
         let reserve = (load.latency * 3 / 2).max(timeout / 10);
         let patience = left.saturating_sub(reserve).min(self.max_wait);
         let is_late = load.queued as f64 > self.rate(&load, now) * patience.as_secs_f64() / 2.0;
-        if load.queued > self.max_queued || (is_late && now < load.overloaded_until) {
-            return Err(self.refuse(&mut load));
+        let is_overloaded = now < load.overloaded_until && timeout <= load.missed_timeout * 3 / 2;
+        if load.queued > self.max_queued || (is_late && is_overloaded) {
+            return Err(self.refuse(&mut load, timeout));
         }
         let (admitted, receiver) = oneshot::channel();
         load.queue.insert(ticket, Queued { cost, timeout, admitted });
         load.queued += cost;
-        Ok((permit(), Some((receiver, patience))))
+        Ok((permit(), Some(Waiting { admitted: receiver, patience, timeout })))
     }
 
     /// The time constant of the rate, in seconds.
@@ -165,14 +173,19 @@ impl Lane {
         load.in_flight < MIN_WINDOW || load.in_flight < self.max_window.min(window() as usize)
     }
 
-    fn refuse(&self, load: &mut Load) -> Error {
+    fn refuse(&self, load: &mut Load, timeout: Duration) -> Error {
         let now = Instant::now();
-        if now >= std::mem::replace(&mut load.overloaded_until, now + self.request_timeout) {
+        if now >= load.overloaded_until {
+            load.missed_timeout = timeout;
             tracing::warn!(
                 queued_bytes = load.queued,
                 applied_bytes_per_second = self.rate(load, now) as u64,
                 "overloaded: refusing writes that would not finish in time"
             );
+        }
+        if timeout * 3 / 2 >= load.missed_timeout {
+            load.missed_timeout = load.missed_timeout.max(timeout);
+            load.overloaded_until = now + self.request_timeout;
         }
         Error::TooManyRequests
     }
@@ -249,6 +262,16 @@ mod tests {
             assert!(successes > 2600, "{successes} of 3000 within {timeout:?}");
             assert!(results[20_000..].iter().all(|(is_ok, latency)| *is_ok || latency.is_zero()));
         }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn an_impatient_client_causes_no_refusal_for_others() {
+        let admission = Admission::new(0, TIMEOUT);
+        let first = admission.admit(MIN_WINDOW, None).await;
+        assert!(admission.admit(VALUE_BYTES, Some(Instant::now() + WRITE_TIME)).await.is_err());
+        let burst = join_all((0..3).map(|_| admission.admit(VALUE_BYTES, None)));
+        let (burst, ()) = tokio::join!(burst, async { drop(first) });
+        assert!(burst.iter().all(Result::is_ok));
     }
 
     #[tokio::test(start_paused = true)]
