@@ -183,6 +183,8 @@ mod tests {
         }
         let mut status = rejection_status(&Rejection::by(&me, Verdict::Removed));
         status.metadata_mut().remove(REJECTING_PEER_KEY);
+        assert_eq!(parse_rejection(&status), None, "the checksum shows the loss");
+        status.metadata_mut().remove(checksum::KEY);
         assert_eq!(
             parse_rejection(&status),
             Some(Rejection::by(&Caller::new(1, 0, 0), Verdict::Removed)),
