@@ -194,7 +194,7 @@ compare: ## etcd and rusd with up to 300,000 keys for SECONDS, every response co
 
 .PHONY: bench bench-publish bench-scale bench-quick bench-smoke bench-micro bench-list timeline small-machine
 bench_tools = tools/build.sh etcd etcdutl bench
-bench_flags = $(if $(SEED),-seed $(SEED)) $(if $(PODS),-pods $(PODS)) $(if $(BEFORE),-before $(BEFORE))
+bench_flags = $(if $(SEED),-seed $(SEED)) $(if $(PODS),-pods $(PODS)) $(if $(KEYS),-keys $(KEYS)) $(if $(LAUNCHER),-launcher "$(LAUNCHER)") $(if $(BEFORE),-before $(BEFORE))
 
 bench: build ## etcd and rusd side by side, with targets: ONLY=k8s,put ROUNDS=3 PODS=10000 SEED=1; BEFORE=path adds an earlier rusd
 	$(bench_tools)
@@ -204,9 +204,9 @@ bench-publish: build # measure and write docs/benchmarks.md and the README's fig
 	$(bench_tools)
 	tools/bin/bench -publish -rounds $(ROUNDS) -only "$(ONLY)" $(bench_flags)
 
-bench-scale: build # each operation with PODS=150000 may take 12 times as long as with a tenth; RUSD_ONLY=1 omits etcd, BUMP=1 starts beyond revision 2^32
+bench-scale: build # each operation with PODS=150000 may take 12 times as long as with a tenth; ONLY=keys,large,uncached,overload selects others, RUSD_ONLY=1 omits etcd, BUMP=1 starts beyond revision 2^32
 	$(bench_tools)
-	tools/bin/bench -rounds $(ROUNDS) -only scale $(bench_flags) $(if $(RUSD_ONLY),-rusd-only) $(if $(BUMP),-bump-revision)
+	tools/bin/bench -rounds $(ROUNDS) -only "$(or $(ONLY),scale)" $(bench_flags) $(if $(RUSD_ONLY),-rusd-only) $(if $(BUMP),-bump-revision)
 
 bench-quick: build # the main workloads with small values, in less than three minutes; BEFORE=path adds an earlier rusd
 	$(bench_tools)

@@ -42,14 +42,14 @@ type pool struct {
 	elapsed   time.Duration
 }
 
-// withPool connects this many clients to all members for the duration of f.
-func (r *Round) withPool(clients int, f func(*pool) (report.Sample, error)) (report.Sample, error) {
+// withPool connects this many clients to the endpoints, or to all members, for the duration of f.
+func (r *Round) withPool(clients int, f func(*pool) (report.Sample, error), endpoints ...string) (report.Sample, error) {
 	ctx, cancel := context.WithTimeout(r.ctx, phaseTimeout)
 	defer cancel()
 	p := &pool{ctx: ctx}
 	conns := make([]*clientv3.Client, connsFor(clients))
 	for i := range conns {
-		conn, err := r.Client()
+		conn, err := r.Client(endpoints...)
 		if err != nil {
 			return nil, err
 		}

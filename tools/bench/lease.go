@@ -12,7 +12,7 @@ import (
 )
 
 const (
-	manyLeases     = 100000
+	manyLeases     = 200000
 	trialLeases    = 2000
 	expiryWatched  = 12 * time.Second
 	leaseKeyPrefix = "leased/"
@@ -21,9 +21,9 @@ const (
 // leasing measures a very large number of leases.
 func leasing() Scenario {
 	return Scenario{ID: "leasing", Long: true, Members: 1, Setup: warmUp, Workloads: []Workload{
-		{ID: "lease-grant", Title: "grant of 100,000 leases, one key each", Note: "64 clients grant the leases, and transactions of 100 operations put the keys. Memory is per lease with its key.", Run: grantLeases},
-		{ID: "lease-restart", Title: "restart after kill -9 with 100,000 leases, until the first linearizable get", Needs: "lease-grant", Run: restartLeases},
-		{ID: "lease-expiry", Title: "simultaneous expiry of 100,000 leases", Needs: "lease-restart", Note: fmt.Sprintf("Leases revoked per second during the first %v. A concurrent probe sends a put and a get every 5 ms.", expiryWatched), Run: expireLeases},
+		{ID: "lease-grant", Title: "grant of 200,000 leases, one key each", Note: "64 clients grant the leases, and transactions of 100 operations put the keys. Memory is per lease with its key.", Run: grantLeases},
+		{ID: "lease-restart", Title: "restart after kill -9 with 200,000 leases, until the first linearizable get", Needs: "lease-grant", Run: restartLeases},
+		{ID: "lease-expiry", Title: "simultaneous expiry of 200,000 leases", Needs: "lease-restart", Note: fmt.Sprintf("Leases revoked per second during the first %v. A concurrent probe sends a put and a get every 5 ms.", expiryWatched), Run: expireLeases},
 	}}
 }
 

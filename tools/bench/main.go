@@ -35,11 +35,11 @@ func main() {
 }
 
 type options struct {
-	etcd, rusd, before, minio, dir, out, reasons, only, micro   string
-	rounds, pods                                                int
-	seed                                                        uint64
-	scale, encrypted                                            float64
-	list, render, publish, quick, smoke, rusdOnly, bumpRevision bool
+	etcd, rusd, before, minio, dir, out, reasons, only, micro, launcher string
+	rounds, pods, keys                                                  int
+	seed                                                                uint64
+	scale, encrypted                                                    float64
+	list, render, publish, quick, smoke, rusdOnly, bumpRevision         bool
 }
 
 func parse(args []string) (options, error) {
@@ -54,11 +54,13 @@ func parse(args []string) (options, error) {
 	f.BoolVar(&o.publish, "publish", false, "run the published workloads and write the page; with -only, measure some of them again")
 	f.StringVar(&o.out, "out", "docs", "directory of benchmarks.{json,md}, for -publish and -render; README.md is in its parent")
 	f.StringVar(&o.reasons, "reasons", "tools/bench/missed.json", "file that explains missed targets")
-	f.StringVar(&o.only, "only", "", "comma-separated scenarios, workloads or name prefixes; empty: all except scale")
+	f.StringVar(&o.only, "only", "", "comma-separated scenarios, workloads or name prefixes; empty: all except scale, keys, large, uncached and overload")
 	f.IntVar(&o.rounds, "rounds", 3, "rounds per server")
 	f.Float64Var(&o.scale, "scale", 1, "scale factor for operation and key counts")
 	f.Uint64Var(&o.seed, "seed", 1, "seed of the pods in the k8s and scale scenarios")
-	f.IntVar(&o.pods, "pods", 0, "pods in k8s-1m (default 10000; the other variants grow in proportion) and in scale (default 150000)")
+	f.IntVar(&o.pods, "pods", 0, "pods in k8s-1m (default 10000; the other variants grow in proportion) and in scale, large and uncached (default 150000)")
+	f.IntVar(&o.keys, "keys", manyKeys, "keys in the scenario keys")
+	f.StringVar(&o.launcher, "launcher", "", "a command, split at spaces, that replaces itself with each server; for example to limit its memory")
 	f.Float64Var(&o.encrypted, "encrypted", encryptedShare, "share of incompressible objects in k8s-encrypted")
 	f.BoolVar(&o.bumpRevision, "bump-revision", false, "start the scale scenario with revisions beyond 2^32")
 	f.BoolVar(&o.list, "list", false, "list scenarios and workloads and exit")
@@ -90,14 +92,14 @@ func parse(args []string) (options, error) {
 	if f.NArg() > 0 {
 		return o, fmt.Errorf("unexpected %q", f.Arg(0))
 	}
-	if o.rounds < 1 || o.scale <= 0 {
-		return o, fmt.Errorf("-rounds and -scale must be positive")
+	if o.rounds < 1 || o.keys < 1 || o.scale <= 0 {
+		return o, fmt.Errorf("-rounds, -keys and -scale must be positive")
 	}
 	if o.pods != 0 && o.pods < podsMin || !(o.encrypted >= 0 && o.encrypted <= 1) {
 		return o, fmt.Errorf("-pods must be at least %d, and -encrypted between 0 and 1", podsMin)
 	}
-	if o.publish && (o.rounds < report.PublishedRoundsMin || o.rusdOnly || o.scale != 1 || o.encrypted != encryptedShare) {
-		return o, fmt.Errorf("-publish needs etcd, at least %d rounds, and the default -scale and -encrypted", report.PublishedRoundsMin)
+	if o.publish && (o.rounds < report.PublishedRoundsMin || o.rusdOnly || o.launcher != "" || o.scale != 1 || o.encrypted != encryptedShare) {
+		return o, fmt.Errorf("-publish needs etcd, at least %d rounds, and the default -launcher, -scale and -encrypted", report.PublishedRoundsMin)
 	}
 	return o, nil
 }
@@ -216,7 +218,8 @@ func newEnv(o options, only []string) (*Env, error) {
 	if err != nil {
 		return nil, fmt.Errorf("%s: %w", o.reasons, err)
 	}
-	for _, server := range servers {
+	for i, server := range servers {
+		servers[i].Launcher = o.launcher
 		if _, err := os.Stat(server.Bin); err != nil {
 			return nil, fmt.Errorf("%w (make bench builds it)", err)
 		}
@@ -242,7 +245,7 @@ func newEnv(o options, only []string) (*Env, error) {
 	}
 	stamp.Machine.SyncMs, stamp.Machine.Disk = ms(sync), proc.Disk(dir)
 	return &Env{
-		Servers: servers, Publish: o.publish,
+		Servers: servers, Publish: o.publish, Keys: o.keys,
 		MinIO: o.minio, Self: self, Dir: dir, Rounds: o.rounds, Scale: o.scale, Only: only, Stamp: stamp, Reasons: reasons,
 		Etcdutl: filepath.Join(filepath.Dir(o.etcd), "etcdutl"), Seed: o.seed, Pods: o.pods, Encrypted: o.encrypted, BumpRevision: o.bumpRevision,
 	}, nil

@@ -8,6 +8,7 @@ import (
 	"slices"
 	"time"
 
+	"rusd/tools/bench/envelope/testbed"
 	"rusd/tools/bench/proc"
 	"rusd/tools/bench/report"
 )
@@ -19,6 +20,7 @@ type Env struct {
 	MinIO   string        // the object store for continuous backup
 	Self    string        // this binary, for helper processes
 	Dir     string        // data directories go below it
+	Keys    int
 	Rounds  int
 	Publish bool
 	Scale   float64
@@ -64,7 +66,7 @@ func (env *Env) Run(ctx context.Context, s Scenario) (all []*report.Workload) {
 
 // selected returns the requested workloads, and those that they need, which come earlier in the list.
 func (env *Env) selected(s Scenario) []Workload {
-	if s.Growth && len(env.Only) == 0 {
+	if (s.Growth || s.ByName) && len(env.Only) == 0 {
 		return nil
 	}
 	var some []Workload
@@ -98,7 +100,7 @@ func (env *Env) groups(s Scenario, round int) [][]proc.Server {
 		servers = []proc.Server{rusd}
 	}
 	if s.Growth {
-		servers = append(servers, proc.Server{Name: report.Tenth, Bin: rusd.Bin})
+		servers = append(servers, proc.Server{Name: report.Tenth, Bin: rusd.Bin, Launcher: rusd.Launcher})
 	}
 	if round%2 == 1 {
 		slices.Reverse(servers)
@@ -210,6 +212,9 @@ func (r *Round) setUp(s Scenario, from *seed) (err error) {
 	}
 	if r.cluster != nil {
 		r.cleanups = append(r.cleanups, r.cluster.Remove)
+	}
+	if err == nil && s.SyncDelay > 0 {
+		r.cluster.Confine = func() error { return testbed.DelaySyncs(r.scaled(s.SyncDelay)) }
 	}
 	if err == nil && s.TLS {
 		err = r.secure()

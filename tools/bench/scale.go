@@ -49,7 +49,9 @@ func atScale() Scenario {
 				return r.podPhase(0, r.kube.ListNamespaces)
 			}},
 			{ID: "scale-snapshot", Title: "scale: snapshot save", Note: "The client counts the bytes and discards them.", Needs: "scale-fill", Run: streamSnapshot},
-			{ID: "scale-join", Title: "scale: add a second member as learner, promote it, first linearizable get", Needs: "scale-fill", Run: joinSecond},
+			{ID: "scale-join", Title: "scale: add a second member as learner, promote it, first linearizable get", Needs: "scale-fill", Run: func(r *Round) (report.Sample, error) {
+				return r.joinSecond(func(join func(context.Context) error) (report.Sample, error) { return r.podPhase(0, join) })
+			}},
 		},
 	}
 }
@@ -98,7 +100,7 @@ func streamSnapshot(r *Round) (report.Sample, error) {
 }
 
 // joinSecond is timed from the start of the new member's process. Afterwards all pods are verified on that member.
-func joinSecond(r *Round) (report.Sample, error) {
+func (r *Round) joinSecond(measure func(join func(context.Context) error) (report.Sample, error)) (report.Sample, error) {
 	client, err := r.Client()
 	if err != nil {
 		return nil, err
@@ -114,7 +116,7 @@ func joinSecond(r *Round) (report.Sample, error) {
 	if err != nil {
 		return nil, err
 	}
-	sample, err := r.podPhase(0, func(ctx context.Context) error { return r.launchLearner(ctx, client, seat, id) })
+	sample, err := measure(func(ctx context.Context) error { return r.launchLearner(ctx, client, seat, id) })
 	if err != nil {
 		return nil, err
 	}

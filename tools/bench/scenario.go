@@ -20,13 +20,15 @@ import (
 type Scenario struct {
 	ID         string
 	Members    int
-	Flags      []string // in addition to names, ports and directories
-	Paired     bool     // all servers run at the same time; otherwise each has the machine to itself
-	TLS        bool     // clients and peers use certificates
-	Long       bool     // has fewer rounds: see Env.rounds
-	Growth     bool     // rusd also runs with a tenth of the data; runs only if it is selected by name
-	RusdOnly   bool     // etcd has no such feature; the workloads measure their own baseline
-	NeedsMinIO bool     // is skipped without it
+	Flags      []string      // in addition to names, ports and directories
+	Paired     bool          // all servers run at the same time; otherwise each has the machine to itself
+	TLS        bool          // clients and peers use certificates
+	Long       bool          // has fewer rounds: see Env.rounds
+	Growth     bool          // rusd also runs with a tenth of the data; runs only if it is selected by name
+	ByName     bool          // runs only if it is selected by name
+	SyncDelay  time.Duration // added to each sync of the servers
+	RusdOnly   bool          // etcd has no such feature; the workloads measure their own baseline
+	NeedsMinIO bool          // is skipped without it
 	Prepare    func(*Round) error
 	Setup      func(*Round) error
 	Workloads  []Workload

@@ -280,6 +280,21 @@ func (d *Driver) WritePods(ctx context.Context, version int) error {
 	return context.Cause(ctx)
 }
 
+// UpdatePods updates each of these pods so many times in a row. They must have only their first version.
+func (d *Driver) UpdatePods(ctx context.Context, numbers []int, times int) error {
+	ctx, fail := context.WithCancelCause(ctx)
+	defer fail(nil)
+	d.write(fail, func(w *writer) (err error) {
+		for i := w.id; i < len(numbers); i += writers {
+			for version := 1; version <= times && err == nil; version++ {
+				err = w.put(ctx, pods, numbers[i], version)
+			}
+		}
+		return err
+	})
+	return context.Cause(ctx)
+}
+
 func await(ctx context.Context, condition func() bool) error {
 	for !condition() {
 		select {

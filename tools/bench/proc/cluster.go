@@ -15,12 +15,15 @@ import (
 	"sync/atomic"
 	"syscall"
 	"time"
+
+	"golang.org/x/sys/unix"
 )
 
 // Server is the binary that is measured.
 type Server struct {
-	Name string // "etcd", "rusd", "before" for an earlier build of rusd, or "tenth" for rusd with a tenth of the data
-	Bin  string
+	Name     string // "etcd", "rusd", "before" for an earlier build of rusd, or "tenth" for rusd with a tenth of the data
+	Bin      string
+	Launcher string // a command that precedes Bin, split at spaces
 }
 
 // Member is a member of a cluster and, while it runs, its process.
@@ -39,6 +42,7 @@ type Member struct {
 type Cluster struct {
 	Server  Server
 	Members []*Member
+	Confine func() error // if set, it prepares the thread that starts a member, which inherits its restrictions
 
 	dir   string
 	flags []string
@@ -163,7 +167,8 @@ func (c *Cluster) Start(ctx context.Context) error {
 
 // Launch starts one member without waiting for it.
 func (c *Cluster) Launch(m *Member) (err error) {
-	if m.Proc, err = Start(c.Server.Bin, m.args); err != nil {
+	line := slices.Concat(strings.Fields(c.Server.Launcher), []string{c.Server.Bin}, m.args)
+	if m.Proc, err = startConfined(line[0], line[1:], c.Confine); err != nil {
 		return err
 	}
 	c.mu.Lock()
@@ -284,6 +289,20 @@ func (c *Cluster) Check() error {
 // DiskBytes returns the size of the data directories on disk (allocated blocks, like `du`).
 func (c *Cluster) DiskBytes() (int64, error) {
 	return diskBytes(c.dir)
+}
+
+// DropPageCache evicts the files of the stopped members from the page cache.
+func (c *Cluster) DropPageCache() error {
+	return filepath.WalkDir(c.dir, func(path string, entry os.DirEntry, err error) error {
+		if err != nil || !entry.Type().IsRegular() {
+			return err
+		}
+		file, err := os.Open(path)
+		if err != nil {
+			return err
+		}
+		return errors.Join(file.Sync(), unix.Fadvise(int(file.Fd()), 0, 0, unix.FADV_DONTNEED), file.Close())
+	})
 }
 
 // WaitDiskSettled waits until the size of the directories has changed by at most 1 % for five seconds.

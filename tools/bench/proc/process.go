@@ -44,22 +44,40 @@ var spawner = sync.OnceValue(func() chan<- func() {
 })
 
 // StartBound starts cmd so that it ends together with this process, however that ends, and doesn't receive Ctrl-C itself.
-func StartBound(cmd *exec.Cmd) error {
+func StartBound(cmd *exec.Cmd) error { return startBound(cmd, nil, nil) }
+
+// With confine, startBound uses a thread of its own, which lives until the child is gone.
+func startBound(cmd *exec.Cmd, confine func() error, gone <-chan struct{}) error {
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true, Pdeathsig: syscall.SIGKILL}
 	done := make(chan error)
-	spawner() <- func() { done <- cmd.Start() }
+	if confine == nil {
+		spawner() <- func() { done <- cmd.Start() }
+		return <-done
+	}
+	go func() {
+		runtime.LockOSThread()
+		err := confine()
+		if err == nil {
+			err = cmd.Start()
+		}
+		if done <- err; err == nil {
+			<-gone
+		}
+	}()
 	return <-done
 }
 
 // Start runs a server.
-func Start(bin string, args []string) (*Process, error) {
+func Start(bin string, args []string) (*Process, error) { return startConfined(bin, args, nil) }
+
+func startConfined(bin string, args []string, confine func() error) (*Process, error) {
 	p := &Process{cmd: exec.Command(bin, args...), ready: make(chan struct{}), gone: make(chan struct{})}
 	stderr, err := p.cmd.StderrPipe()
 	if err != nil {
 		return nil, err
 	}
 	p.Started = time.Now()
-	if err := StartBound(p.cmd); err != nil {
+	if err := startBound(p.cmd, confine, p.gone); err != nil {
 		return nil, fmt.Errorf("proc: %s: %w", bin, err)
 	}
 	go func() {

@@ -17,11 +17,12 @@ type Usage struct {
 	WrittenBytes int64         // write_bytes: the bytes that it caused to be written to the disk
 	PeakBytes    int64         // VmHWM since the start or the last ResetPeak
 	ResidentByte int64         // VmRSS now
+	ReadBytes    int64         // the larger of rchar and read_bytes; cached pages of a mapped file are in neither
 }
 
 // Add returns the sum, for the members of a cluster.
 func (u Usage) Add(o Usage) Usage {
-	return Usage{u.CPU + o.CPU, u.WrittenBytes + o.WrittenBytes, u.PeakBytes + o.PeakBytes, u.ResidentByte + o.ResidentByte}
+	return Usage{u.CPU + o.CPU, u.WrittenBytes + o.WrittenBytes, u.PeakBytes + o.PeakBytes, u.ResidentByte + o.ResidentByte, u.ReadBytes + o.ReadBytes}
 }
 
 // ReadUsage reads /proc/PID/{status,io} and the process's CPU clock.
@@ -45,6 +46,7 @@ func ReadUsage(pid int) (Usage, error) {
 		return u, err
 	}
 	u.WrittenBytes = fieldOf(io, "write_bytes:")
+	u.ReadBytes = max(fieldOf(io, "rchar:"), fieldOf(io, "read_bytes:"))
 	return u, nil
 }
 

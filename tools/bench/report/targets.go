@@ -171,6 +171,27 @@ func targets() []Target {
 	all = append(all, Target{"backup-restore", "time_s", false, 1.5, OverPlain})
 	own("store_requests", 1.5, "backup-idle")
 	all = append(all, Target{"to-etcd", "time_s", false, 2, OverPlain}, Target{"to-etcd", "peak_mib", false, 1, OverPlain})
+
+	for _, members := range []string{"1m", "3m"} {
+		for _, kind := range []string{"small-fast", "small-slow", "large-fast", "large-slow"} {
+			w := "overload-" + members + "-" + kind
+			all = append(all, Target{w, "rate", true, 0.8, OverPlain})
+			atLeast("rate", 1, w)
+			own("recovery_s", 5, w)
+			own("elections", 0, w)
+			own("expired", 0, w)
+		}
+	}
+	own("read_b", 256+16<<10, "keys-get")
+	for _, w := range []string{"keys-list", "keys-list-50", "keys-compact"} {
+		all = append(all, Target{w, "cpu_ms", false, 2, RatioToTenth}, Target{w, "read_b", false, 2, RatioToTenth})
+	}
+	all = append(all, Target{"uncached-update", "cpu_ms", false, 1.2, OverPlain}, Target{"lease-expiry", "rate", true, 10000, Own})
+	own("max_ms", 1000, "large-load")
+	own("time_s", 15, "large-start")
+	own("read_share", 5, "large-start")
+	atMost("time_s", 0.5, "large-join")
+	atMost("cpu_ms", 0.3, "saturated-leader")
 	return all
 }
 

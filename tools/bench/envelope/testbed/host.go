@@ -60,7 +60,7 @@ func newHost(ip net.IP, limits Limits) (*Host, error) {
 		if h.tun, err = openTun(ip); err != nil || limits.Fsync == 0 {
 			return err
 		}
-		return delaySyncs(limits.Fsync)
+		return DelaySyncs(limits.Fsync)
 	})
 	if err == nil && limits.Cores > 0 {
 		h.cgroup, err = createCgroup(limits.Cores)

@@ -25,9 +25,12 @@ type response struct {
 	flags uint32
 }
 
-// delaySyncs delays the syncCalls of the calling thread and of all programs that it starts. It uses seccomp user notification: the kernel
+// DelaySyncs delays the syncCalls of the calling thread and of all programs that it starts. It uses seccomp user notification: the kernel
 // suspends such a call until this process lets it continue. Other calls run at full speed.
-func delaySyncs(delay time.Duration) error {
+func DelaySyncs(delay time.Duration) error {
+	if err := unix.Prctl(unix.PR_SET_NO_NEW_PRIVS, 1, 0, 0, 0); err != nil { // without it only root may install a filter
+		return err
+	}
 	filter := []unix.SockFilter{{Code: unix.BPF_LD | unix.BPF_W | unix.BPF_ABS}} // loads the number of the call
 	for i, call := range syncCalls {
 		filter = append(filter, unix.SockFilter{Code: unix.BPF_JMP | unix.BPF_JEQ | unix.BPF_K, K: call, Jt: uint8(len(syncCalls) - i)})
