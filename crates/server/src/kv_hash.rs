@@ -3,6 +3,7 @@
 use rusd_network::{Client, PeerLinks, TrafficClass, pb};
 use rusd_storage::apply::State;
 use std::sync::Arc;
+use std::sync::mpsc::{self, RecvTimeoutError};
 use std::time::{Duration, Instant};
 
 /// A paced hash sleeps this many times as long as it works.
@@ -21,7 +22,7 @@ const HASH_FORMAT: u32 = 1;
 pub(crate) type KvHash = (u32, i64);
 
 /// Waits for the revision and returns the local hash at it; `None` on timeout or if the revision is
-/// compacted.
+/// compacted. Dropping the future stops the work.
 pub async fn local_hash(state: &Arc<State>, hash_request: pb::HashQuestion) -> Option<KvHash> {
     let (revision, paced) = (hash_request.revision, hash_request.paced);
     if revision <= 0 {
@@ -36,17 +37,18 @@ pub async fn local_hash(state: &Arc<State>, hash_request: pb::HashQuestion) -> O
         .ok()?
         .ok()?;
     let store = state.store();
+    let (_running, stopped) = mpsc::sync_channel::<()>(0);
     let hashed = tokio::task::spawn_blocking(move || {
         let mut began = Instant::now();
-        store.hash_kv_in_steps(revision, &mut || {
-            if paced {
-                std::thread::sleep(began.elapsed() * STEP_SLEEP_FACTOR);
-            }
+        store.hash_kv_while(revision, &mut || {
+            let pause = if paced { began.elapsed() * STEP_SLEEP_FACTOR } else { Duration::ZERO };
+            let is_wanted = stopped.recv_timeout(pause) == Err(RecvTimeoutError::Timeout);
             began = Instant::now();
+            is_wanted
         })
     });
     match hashed.await.ok()? {
-        Ok((hash, compact_revision, _)) => Some((hash, compact_revision)),
+        Ok(hashed) => hashed.map(|(hash, compact_revision, _)| (hash, compact_revision)),
         Err(error) => {
             tracing::debug!(%error, revision, "no hash at this revision");
             None

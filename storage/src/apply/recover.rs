@@ -10,7 +10,7 @@ use crate::feed::Feed;
 use crate::lessor::Lessor;
 use crate::limits::{Limits, LimitsView};
 use crate::mvcc::StoreBuilder;
-use crate::statelog::StateLog;
+use crate::statelog::{Digest, StateLog};
 use crate::types::{LogPosition, REVISION_MAX, Record};
 use bytes::Bytes;
 use parking_lot::{Mutex, RwLock};
@@ -28,12 +28,15 @@ const BATCH_BYTES: usize = 128 << 10;
 /// Number of batches queued for the index thread.
 const QUEUED_BATCHES: usize = 8;
 
+/// Records, each with a digest if it lacks its value.
+type Batch = Vec<(Record, Option<Digest>)>;
+
 /// Builds the state from records and deltas. A separate thread builds the index while the next
 /// frames are read: with a million keys that is more than half of the work.
 pub(crate) struct StateRecovery {
-    batch: Vec<Record>,
+    batch: Batch,
     bytes: usize,
-    sender: SyncSender<Vec<Record>>,
+    sender: SyncSender<Batch>,
     builder: JoinHandle<StoreBuilder>,
 }
 
@@ -54,10 +57,15 @@ impl StateRecovery {
     /// # Errors
     /// The thread can't be spawned.
     pub fn new(memory_bytes: u64) -> Result<Self, StorageError> {
-        let (sender, batches) = sync_channel::<Vec<Record>>(QUEUED_BATCHES);
+        let (sender, batches) = sync_channel::<Batch>(QUEUED_BATCHES);
         let build = move || {
             let mut builder = StoreBuilder::new(memory_bytes);
-            batches.into_iter().flatten().for_each(|record| builder.add(&record));
+            for (record, digest) in batches.into_iter().flatten() {
+                match digest {
+                    Some(digest) => builder.add_unread(&record, digest),
+                    None => builder.add(&record),
+                }
+            }
             builder
         };
         let builder = std::thread::Builder::new().name("rusd-index".into()).spawn(build);
@@ -68,8 +76,13 @@ impl StateRecovery {
 
     /// Adds a record. Records may come in any order.
     pub fn record(&mut self, record: Record) {
+        self.add(record, None);
+    }
+
+    /// Adds a record, which lacks its value if it has a digest.
+    pub fn add(&mut self, record: Record, digest: Option<Digest>) {
         self.bytes += record.kv.key.len() + record.kv.value.len();
-        self.batch.push(record);
+        self.batch.push((record, digest));
         if self.batch.len() >= BATCH_RECORDS || self.bytes >= BATCH_BYTES {
             self.send_batch();
         }

@@ -1,7 +1,7 @@
 //! A frame's body as it is stored: split into parts that fit a slot, each compressed if it shrinks.
 
 use super::FRAME_BYTES_MAX;
-use super::sections::{self, ALL_REVISIONS, FindCuts};
+use super::sections::{self, ALL_REVISIONS, Cut, Extent, FindCuts};
 use crate::compression;
 use bytes::Bytes;
 use std::ops::RangeInclusive;
@@ -53,11 +53,19 @@ impl StoredPart {
 
     /// Encodes a state frame's whole body, in sections if it has cuts.
     pub fn encode_state(plain: Bytes, may_compress: bool, find_cuts: FindCuts) -> Self {
-        let cuts = if may_compress { find_cuts(&plain) } else { Vec::new() };
-        if cuts.is_empty() {
-            return Self::encode(plain, may_compress);
+        if !may_compress {
+            return Self::encode(plain, false);
         }
-        match sections::encode(&plain, &cuts) {
+        let mut cuts = find_cuts(&plain);
+        cuts.retain(|cut| !cut.is_inner());
+        Self::compress(plain, &cuts)
+    }
+
+    fn compress(plain: Bytes, cuts: &[Cut]) -> Self {
+        if cuts.is_empty() {
+            return Self::encode(plain, true);
+        }
+        match sections::encode(&plain, cuts) {
             Some(stored) => Self { codec: Codec::Sections, bytes: stored.into() },
             None => Self { codec: Codec::Plain, bytes: plain },
         }
@@ -77,6 +85,18 @@ impl StoredPart {
         }
     }
 
+    /// The stored bytes without section headers; `None` if the part is malformed.
+    pub fn extents(&self) -> Option<Vec<Extent<'_>>> {
+        if self.codec == Codec::Sections {
+            return sections::extents(&self.bytes);
+        }
+        Some(vec![Extent {
+            offset: 0,
+            is_compressed: self.codec == Codec::Lz4,
+            bytes: &self.bytes,
+        }])
+    }
+
     /// How many bytes compression has saved.
     pub fn saved_bytes(&self) -> usize {
         let plain_len = match self.codec {
@@ -88,12 +108,33 @@ impl StoredPart {
     }
 }
 
-/// Like [`encode_body`], for a state frame. Only one that fits its slot has sections.
+/// Like [`encode_body`], for a state frame in sled. Only one that fits its slot has sections.
 pub fn encode_state_body(body: &Bytes, may_compress: bool, find_cuts: FindCuts) -> Vec<StoredPart> {
     if body.len() > FRAME_BYTES_MAX {
         return encode_body(body, may_compress);
     }
     vec![StoredPart::encode_state(body.clone(), may_compress, find_cuts)]
+}
+
+/// Compresses a state frame for a segment, with a section for each cut. An inner cut makes it a run.
+pub fn encode_segment_body(body: &Bytes, cuts: &[Cut]) -> Vec<StoredPart> {
+    let mut ends: Vec<usize> = (FRAME_BYTES_MAX..body.len()).step_by(FRAME_BYTES_MAX).collect();
+    let fits = ends.is_empty();
+    ends.extend(cuts.iter().find(|cut| fits && cut.is_inner()).map(|cut| cut.offset));
+    let mut parts = Vec::new();
+    let mut start = 0;
+    for end in ends.into_iter().chain([body.len()]) {
+        let own: Vec<Cut> = (cuts[cuts.partition_point(|cut| cut.offset <= start)..].iter())
+            .take_while(|cut| cut.offset < end)
+            .map(|cut| Cut { offset: cut.offset - start, ..*cut })
+            .collect();
+        parts.push(StoredPart::compress(body.slice(start..end), &own));
+        start = end;
+    }
+    if fits && parts.iter().all(|part| part.codec == Codec::Plain) {
+        return vec![StoredPart::encode(body.clone(), false)];
+    }
+    parts
 }
 
 /// Splits a body into its parts; there is at least one.

@@ -1,6 +1,7 @@
 //! The one place that decides what a failed read of the state means. The log and the vote are not
 //! affected, so the store stays open, and the failure is recorded for the member to repair.
 
+use super::segments::remove_index;
 use super::{Engine, FrameId};
 use crate::error::StorageError;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
@@ -60,7 +61,17 @@ impl Engine {
     pub(super) fn read_failed(&self, id: FrameId, error: &StorageError) {
         if error.is_damage() && self.shared().state.lock().contains_key(&id.0) {
             self.shared().damage.frame.store(id.0, Relaxed);
+            self.distrust_index(error);
             self.record_damage(error);
+        }
+    }
+
+    /// Makes the next start read a damaged segment, so that a restart does not hide the damage.
+    pub(super) fn distrust_index(&self, error: &StorageError) {
+        if let Some(path) = error.damaged_segment()
+            && self.shared().is_open.load(Relaxed)
+        {
+            remove_index(path);
         }
     }
 

@@ -1,12 +1,15 @@
 //! Writes frames into a Db of any format: the current one, or one that is being filled.
 
 use super::Span;
-use super::body::{StoredPart, encode_body, stored_bytes};
+use super::blocks::BlockMap;
+use super::body::{StoredPart, encode_body, encode_segment_body, encode_state_body, stored_bytes};
 use super::disk::{Disk, INSERTED_BYTES_MIN, RingName, Slots};
 use super::frame::{FrameKind, HEADER, Header};
 use super::location::FrameLocation;
+use super::sections::FindCuts;
 use super::segments::Segments;
 use crate::error::StorageError;
+use bytes::Bytes;
 use std::sync::Arc;
 
 /// The one thread that inserts into a Db.
@@ -57,11 +60,29 @@ pub trait DbWriter {
         Ok(())
     }
 
+    /// Encodes the body of a state frame for this Db.
+    fn encode_state(
+        &self,
+        body: &Bytes,
+        may_compress: bool,
+        cuts: FindCuts,
+    ) -> (Vec<StoredPart>, BlockMap) {
+        let disk = self.disk();
+        let parts = if may_compress && disk.segments().is_some() {
+            encode_segment_body(body, &cuts(body))
+        } else {
+            encode_state_body(body, may_compress, cuts)
+        };
+        let blocks = disk.segments().map(|segments| segments.map_blocks(&parts, body));
+        (parts, blocks.unwrap_or_default())
+    }
+
     /// Writes a state frame to where this Db keeps them.
     fn write_state(
         &mut self,
         header: Header,
         parts: &[StoredPart],
+        blocks: BlockMap,
     ) -> Result<FrameLocation, StorageError> {
         let bytes = stored_bytes(parts);
         let disk = self.disk();
@@ -70,7 +91,7 @@ pub trait DbWriter {
             return Ok(FrameLocation::Slots { slots, bytes });
         };
         self.make_room(segments, parts)?;
-        Ok(FrameLocation::Segment { record: segments.append(header, parts)?, bytes })
+        Ok(FrameLocation::Segment { record: segments.append(header, parts)?, bytes, blocks })
     }
 
     /// Frees a state frame that was written, and that no new reader can find.

@@ -1,6 +1,7 @@
 //! The staging Db that a snapshot or a defragmentation fills.
 
-use super::body::{StoredPart, encode_state_body};
+use super::blocks::BlockMap;
+use super::body::{StoredPart, decode_body};
 use super::db_writer::DbWriter;
 use super::directory::{Directory, InUseGuard, RecentRemovals};
 use super::disk::{Disk, INSERTED_BYTES_MIN, RingName, Slots, UNSYNCED_BYTES_MAX};
@@ -116,8 +117,8 @@ impl IncomingDb {
     /// Writes a frame, and syncs whenever the limit of unsynced bytes is reached. It blocks.
     pub fn put_state(&mut self, frame: StateFrame) -> Result<FrameId, StorageError> {
         let id = self.next_id();
-        let parts = encode_state_body(&frame.body, self.compresses, self.cuts);
-        self.put_parts(Header::new(FrameKind::State, id, frame.span), &parts)?;
+        let (parts, blocks) = self.encode_state(&frame.body, self.compresses, self.cuts);
+        self.put(Header::new(FrameKind::State, id, frame.span), &parts, blocks)?;
         Ok(FrameId(id))
     }
 
@@ -127,9 +128,22 @@ impl IncomingDb {
         header: Header,
         parts: &[StoredPart],
     ) -> Result<(), StorageError> {
+        let blocks = self.disk.segments().and_then(|segments| {
+            Some(segments.map_blocks(parts, &decode_body(parts.iter().cloned())?))
+        });
+        self.put(header, parts, blocks.unwrap_or_default())
+    }
+
+    fn put(
+        &mut self,
+        header: Header,
+        parts: &[StoredPart],
+        blocks: BlockMap,
+    ) -> Result<(), StorageError> {
         self.check()?;
         let id = header.id;
-        let location = self.write_state(header, parts).inspect_err(|_| self.failed = true)?;
+        let location =
+            self.write_state(header, parts, blocks).inspect_err(|_| self.failed = true)?;
         assert!(self.states.insert(id, location).is_none(), "frame {id} was written twice");
         if self.disk.segments().is_some_and(|segments| segments.is_commit_due()) {
             self.commit_state().inspect_err(|_| self.failed = true)?;

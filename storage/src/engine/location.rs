@@ -1,10 +1,12 @@
 //! The index of state frames, and reads of them in any format.
 
+use super::blocks::{BlockMap, Piece};
 use super::body::{StoredPart, decode_body};
 use super::disk::{Disk, RingName};
 use super::frame::Header;
 use super::segments::Record;
 use crate::error::StorageError;
+use crate::types::Revision;
 use bytes::Bytes;
 use std::collections::HashMap;
 use std::ops::RangeInclusive;
@@ -20,7 +22,7 @@ pub enum FrameLocation {
     /// Formats 1 and 2: in the state ring, with one slot for each part.
     Slots { slots: Vec<u32>, bytes: u64 },
     /// Format 3: in a segment.
-    Segment { record: Record, bytes: u64 },
+    Segment { record: Record, bytes: u64, blocks: BlockMap },
 }
 
 impl FrameLocation {
@@ -30,6 +32,17 @@ impl FrameLocation {
             Self::Queued(_) => 0,
             Self::Slots { bytes, .. } | Self::Segment { bytes, .. } => *bytes,
         }
+    }
+
+    /// The block map, which stays valid when the frame moves.
+    pub fn blocks(&self) -> BlockMap {
+        if let Self::Segment { blocks, .. } = self { blocks.clone() } else { BlockMap::default() }
+    }
+
+    /// See [`BlockMap::read`].
+    pub fn read_pieces(&self, wanted: &[RangeInclusive<Revision>]) -> Option<Vec<Piece>> {
+        let Self::Segment { record, blocks, .. } = self else { return None };
+        blocks.read(wanted, |range| record.read_unverified(range))
     }
 
     /// Frame `id` as it is stored; `None` if it is not written yet, or was freed meanwhile.

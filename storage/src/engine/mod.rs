@@ -11,7 +11,7 @@
 //! | `files` | file system primitives and their fallbacks |
 //! | `page_cache`, `readable` | handling of I/O errors from before the start |
 //! | `disk`, `frame`, `body` | the Db and its durability rules; a slot's encoding; compression |
-//! | `sections` | compression of a state frame in pieces that are read separately |
+//! | `sections`, `blocks` | compression of a state frame in pieces; reads of single pieces |
 //! | `journal`, `direct`, `replay` | the write-ahead log (WAL) and its replay |
 //! | `log`, `location` | indexes of log entries and state frames |
 //! | `segments` | the files of state frames, and their manifest |
@@ -25,6 +25,7 @@
 //! | `remains` | what is readable in a damaged directory |
 //! | `space`, `headroom` | free space and disk-full protection |
 
+mod blocks;
 mod body;
 mod checkpoint;
 mod content;
@@ -62,6 +63,7 @@ mod store_path;
 mod uncached;
 mod writer;
 
+pub use blocks::{FindMarks, Mark, Piece};
 pub use content::{FrameId, LogEntry, Recovered, RecoveryEvent, Span, StateFrame};
 pub(crate) use copy::BATCH_BYTES as COPY_BATCH_BYTES;
 pub use files::{keep_owner, lock, sync_directory, write_durably, write_synced};
@@ -70,6 +72,7 @@ pub use incoming::IncomingDb;
 pub use metrics::EngineMetrics;
 pub use options::{Compression, Faults, Options, StorageFormat};
 pub use sections::{Cut, FindCuts};
+pub(crate) use segments::IndexedFrame;
 pub use segments::correct_flipped_bits;
 pub use space::{Space, disk_space, format_mib, free_bytes};
 pub use start::VerifiedStore;
@@ -77,7 +80,7 @@ pub use uncached::{Pace, ScrubError};
 
 use crate::error::StorageError;
 use crate::measure::Measures;
-use crate::types::LogPosition;
+use crate::types::{LogPosition, Revision};
 use bytes::Bytes;
 use directory::Directory;
 use disk::Disk;
@@ -424,6 +427,28 @@ impl Engine {
         location.read(&disk, id.0, revisions).inspect_err(|error| self.read_failed(id, error))
     }
 
+    /// The verified pieces of a frame that hold `wanted`, which ascends. After `None` the caller
+    /// reads the whole frame, which also reports any damage.
+    pub(crate) fn read_pieces(
+        &self,
+        id: FrameId,
+        wanted: &[RangeInclusive<Revision>],
+    ) -> Option<Vec<Piece>> {
+        self.locate(id.0)?.1.read_pieces(wanted)
+    }
+
+    /// Whether a sealed segment awaits its index file, and the disk has room for it.
+    pub fn needs_index(&self) -> bool {
+        !self.is_tight() && self.shared().disk.read().segments().is_some_and(|it| it.needs_index())
+    }
+
+    pub(crate) fn write_index(&self, outline: segments::MakeOutline) {
+        let segments = self.shared().disk.read().segments().cloned();
+        if let Some(segments) = segments {
+            segments.write_index(outline);
+        }
+    }
+
     fn locate(&self, id: u64) -> Option<(Arc<Disk>, FrameLocation)> {
         let disk = self.shared().disk.read();
         let location = self.shared().state.lock().get(&id).cloned()?;
@@ -478,6 +503,7 @@ impl Engine {
     /// Takes the store out of service for a reason that was found elsewhere. Nothing is
     /// acknowledged after it. Damaged state is exempt after [`Self::tolerate_damage`].
     pub fn fail(&self, error: &StorageError) {
+        self.distrust_index(error);
         if self.survives(error) {
             return;
         }

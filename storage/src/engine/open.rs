@@ -10,6 +10,7 @@
 //! | run missing an earlier part, bad checksum, gap, overlap | corruption | rejected |
 //! | state frame replaced by a complete frame | GC interrupted before the markers | wiped |
 
+use super::blocks::BlockMap;
 use super::body::{StoredPart, decode_body, stored_bytes};
 use super::checkpoint::Checkpoints;
 use super::directory::{Current, Directory};
@@ -23,7 +24,7 @@ use super::log::{LogFrame, LogView};
 use super::options::StorageFormat;
 use super::queue::Queue;
 use super::replay::replay;
-use super::segments::{self, Segments};
+use super::segments::{self, FoundFrame, IndexedFrame, Segments};
 use super::start::VerifiedStore;
 use super::writer::{Writer, decode_position};
 use super::{Engine, FrameId, Inner, Options, Recovered, RecoveryEvent, Shared, StateFrame};
@@ -38,6 +39,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 type Visit<'a> = &'a mut dyn FnMut(RecoveryEvent) -> Result<(), StorageError>;
+type VisitIndexed<'a> = &'a mut dyn FnMut(IndexedFrame) -> Result<(), StorageError>;
 
 /// A frame or run, as its slots describe it.
 struct Run {
@@ -84,7 +86,19 @@ impl Engine {
         options: Options,
         visit: Visit<'_>,
     ) -> Result<VerifiedStore, StorageError> {
-        verify(directory, options, visit)
+        verify(directory, options, visit, None)
+    }
+
+    /// Like [`Self::verify`], but the frames that an index file describes go to `indexed` unread.
+    /// A read-only open still verifies everything, since no scrub follows it.
+    pub(crate) fn verify_unindexed(
+        directory: &Path,
+        options: Options,
+        visit: Visit<'_>,
+        indexed: VisitIndexed<'_>,
+    ) -> Result<VerifiedStore, StorageError> {
+        let indexed = (!options.read_only).then_some(indexed);
+        verify(directory, options, visit, indexed)
     }
 }
 
@@ -129,7 +143,12 @@ fn open_disk(
     }
 }
 
-fn verify(path: &Path, options: Options, visit: Visit<'_>) -> Result<VerifiedStore, StorageError> {
+fn verify(
+    path: &Path,
+    options: Options,
+    visit: Visit<'_>,
+    indexed: Option<VisitIndexed<'_>>,
+) -> Result<VerifiedStore, StorageError> {
     let (directory, current) = Directory::open(path, &options)?;
     let progress = Arc::clone(&options.progress);
     progress.begin("opening the data file", 0, 0);
@@ -164,7 +183,7 @@ fn verify(path: &Path, options: Options, visit: Visit<'_>) -> Result<VerifiedSto
     let recovered_log = recover_log(&disk, &mut log, floor)?;
     next_id.fetch_max(log.max_id.max(state.max_id) + 1, Ordering::Relaxed);
     let found = if let Some(key) = segments {
-        recover_segments(&directory, &disk, &key, &state, &options, visit)?
+        recover_segments(&directory, &disk, &key, &state, &options, visit, indexed)?
     } else {
         if any_replaced {
             visit(RecoveryEvent::Reset)?;
@@ -244,6 +263,7 @@ fn recover_segments(
     ring: &Ring,
     options: &Options,
     visit: Visit<'_>,
+    mut indexed: Option<VisitIndexed<'_>>,
 ) -> Result<RecoveredState, StorageError> {
     let number = key.try_into().map_err(|_| damaged(disk, "segments key", "wrong length"))?;
     let number = u64::from_le_bytes(number);
@@ -257,18 +277,38 @@ fn recover_segments(
     let manifest = disk.read_run(RingName::State, *id, &run.slots())?.ok_or_else(missing)?;
     let path = directory.segments(number);
     let mut found = RecoveredState::default();
+    let uses_indexes = indexed.is_some();
     let segments =
-        Segments::open(number, &path, &manifest, options, &mut |record, header, parts| {
-            let saved: usize = parts.iter().map(StoredPart::saved_bytes).sum();
-            let location =
-                FrameLocation::Segment { record: record.clone(), bytes: stored_bytes(&parts) };
-            let body = decode_body(parts).ok_or_else(|| location.undecodable(disk))?;
-            if header.id >= *id || found.frames.insert(header.id, location).is_some() {
-                return Err(record.damaged("it does not belong to the manifest"));
+        Segments::open(number, &path, &manifest, options, uses_indexes, &mut |record, frame| {
+            let mut add = |frame: u64, last, plain_bytes: u64, bytes, blocks| {
+                let location = FrameLocation::Segment { record: record.clone(), bytes, blocks };
+                if frame >= *id || found.frames.insert(frame, location).is_some() {
+                    return Err(record.damaged("it does not belong to the manifest"));
+                }
+                found.upto = found.upto.max(Some(last));
+                found.savings.push((frame, plain_bytes.saturating_sub(bytes)));
+                Ok(())
+            };
+            match frame {
+                FoundFrame::Read(Header { id, span, .. }, parts) => {
+                    let body = decode_body(parts.iter().cloned());
+                    let body = body.ok_or_else(|| record.damaged("it cannot be decompressed"))?;
+                    let blocks = BlockMap::new(&parts, &(options.marks)(&body));
+                    add(id, span.last, body.len() as u64, stored_bytes(&parts), blocks)?;
+                    visit(RecoveryEvent::Frame(FrameId(id), StateFrame { span, body }))
+                }
+                FoundFrame::Indexed(frame) => {
+                    let blocks = frame.blocks.clone();
+                    add(
+                        frame.id.0,
+                        frame.span.last,
+                        frame.plain_bytes,
+                        frame.stored_bytes,
+                        blocks,
+                    )?;
+                    indexed.as_mut().expect("index files are read only for this visitor")(frame)
+                }
             }
-            found.upto = found.upto.max(Some(header.span.last));
-            found.savings.push((header.id, saved as u64));
-            visit(RecoveryEvent::Frame(FrameId(header.id), StateFrame { span: header.span, body }))
         })?;
     disk.segments.get_or_init(|| Arc::new(segments));
     *disk.manifest.lock() = Some((*id, run.slots()));

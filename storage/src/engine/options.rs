@@ -1,5 +1,6 @@
 //! Engine configuration and fault-injection hooks.
 
+use super::blocks::FindMarks;
 use super::sections::FindCuts;
 use crate::progress::ProgressTracker;
 use std::path::PathBuf;
@@ -66,6 +67,8 @@ pub struct Options {
     pub segment_bytes: u64,
     /// Finds where a state frame may be cut into sections that are compressed separately.
     pub cuts: FindCuts,
+    /// Finds the records of a state frame, so that they can be read separately.
+    pub marks: FindMarks,
     /// Skips fsync. A machine crash then loses acknowledged data.
     pub without_sync: bool,
     /// The journal's own directory, if it has one. The previous run's journal is looked for there.
@@ -113,6 +116,7 @@ impl Default for Options {
             compression: None,
             segment_bytes: 4 << 20,
             cuts: |_| Vec::new(),
+            marks: |_| Vec::new(),
             without_sync: false,
             journal_dir: None,
             without_journal: false,

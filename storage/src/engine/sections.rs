@@ -16,13 +16,25 @@ const HEADER_BYTES: usize = 13;
 /// All main revisions.
 pub const ALL_REVISIONS: RangeInclusive<i64> = i64::MIN..=i64::MAX;
 
-/// A place at which a body can be split into two valid bodies.
+/// A place between two records at which a section may end.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Cut {
     /// Bytes before the cut.
     pub offset: usize,
     /// The last main revision before the cut. All records after it have higher ones.
     pub last_revision: i64,
+}
+
+impl Cut {
+    /// A cut inside a revision or unit, which does not leave two valid bodies. Only a run may have
+    /// one, because [`decode`] never picks sections of a run.
+    pub(crate) fn inner(offset: usize) -> Self {
+        Self { offset, last_revision: i64::MIN }
+    }
+
+    pub(crate) fn is_inner(&self) -> bool {
+        self.last_revision == i64::MIN
+    }
 }
 
 /// Returns the cuts of a body, in order.
@@ -80,6 +92,29 @@ fn parse(mut stored: &[u8]) -> Option<Vec<Section<'_>>> {
         stored = rest;
     }
     Some(sections)
+}
+
+/// Bytes of a stored part that are compressed as a whole, or not at all.
+pub struct Extent<'a> {
+    pub offset: usize,
+    pub is_compressed: bool,
+    pub bytes: &'a [u8],
+}
+
+impl Extent<'_> {
+    pub fn plain_len(&self) -> Option<usize> {
+        if self.is_compressed { compression::plain_len(self.bytes) } else { Some(self.bytes.len()) }
+    }
+}
+
+/// Where the sections are; `None` if they are malformed.
+pub fn extents(stored: &[u8]) -> Option<Vec<Extent<'_>>> {
+    let mut end = 0;
+    let extents = parse(stored)?.into_iter().map(|Section { is_compressed, bytes, .. }| {
+        end += HEADER_BYTES + bytes.len();
+        Extent { offset: end - bytes.len(), is_compressed, bytes }
+    });
+    Some(extents.collect())
 }
 
 fn total_len(sections: &[Section<'_>]) -> Option<usize> {

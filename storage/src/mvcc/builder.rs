@@ -1,13 +1,14 @@
 //! Index bulk load: builds the store at startup from records in any order.
 
 use super::Store;
+use super::crc_segments::{Segment, Segments, end_of};
 use super::entry::{ChangeRef, IndexEntry, PruneOutcome};
 use super::index::KeyIndex;
 use super::item::PackedKv;
 use super::key_sort::{self, HeadedKv};
 use super::tree::KeyTree;
 use super::value_cache::{CacheBudget, CacheUsage};
-use crate::statelog::StateLog;
+use crate::statelog::{Digest, StateLog};
 use crate::types::Record;
 use std::sync::Arc;
 
@@ -35,6 +36,8 @@ pub struct StoreBuilder {
     budget: CacheBudget,
     last: i64,
     leased: bool,
+    /// One for each record that came with a digest.
+    crcs: Vec<Segment>,
 }
 
 impl StoreBuilder {
@@ -49,15 +52,25 @@ impl StoreBuilder {
             budget: CacheBudget::new(memory_bytes),
             last: 0,
             leased: false,
+            crcs: Vec::new(),
         }
     }
 
     /// Adds a record, without keeping its frame alive. Duplicates are allowed.
     pub fn add(&mut self, record: &Record) {
-        let kv = &record.kv;
+        let is_cached = self.resident.fits(record.kv.value.len(), self.budget);
+        self.add_item(record, PackedKv::new(record, is_cached));
+    }
+
+    /// Adds a record without its value. All records of its frame must come this way, and only once.
+    pub(crate) fn add_unread(&mut self, record: &Record, digest: Digest) {
+        self.crcs.push(Segment::of_digest(record.revision, digest));
+        self.add_item(record, PackedKv::unread(record, digest.value_len.into()));
+    }
+
+    fn add_item(&mut self, record: &Record, item: PackedKv) {
         self.last = self.last.max(record.revision.main);
-        self.leased |= kv.lease != 0;
-        let item = PackedKv::new(record, self.resident.fits(kv.value.len(), self.budget));
+        self.leased |= record.kv.lease != 0;
         self.resident.add(&item);
         self.batch_bytes += item.as_ref().len();
         self.batch.push((0, item));
@@ -99,11 +112,15 @@ impl StoreBuilder {
         self.sort();
         self.insert_sorted(usize::MAX);
         (self.batch, self.sorted) = (Vec::new(), Vec::new().into_iter());
+        let revision = self.last.max(compact_revision).max(1);
+        let mut applied = all_segments(self.crcs, &log, revision);
+        let mut live = applied.take_until(compact_revision);
+        live.list.push_back(Segment::unread(end_of(compact_revision)));
         let mut next = Vec::new();
         loop {
             let mut keys: Vec<Vec<u8>> = Vec::new();
             let mut last = None;
-            for entry in self.tree.iter_from(&next).take(CHUNK_KEYS) {
+            for entry in self.tree.iter_changed_from(&next).take(CHUNK_KEYS) {
                 last = Some(entry.key());
                 if entry.has_history() {
                     keys.push(entry.key().to_vec());
@@ -115,20 +132,42 @@ impl StoreBuilder {
                 let mut dead: Vec<ChangeRef> = Vec::new();
                 let pruned = self.tree.update(key, |entry| {
                     entry.sort_history();
+                    // A tombstone of the compact revision itself stays, but is not live.
+                    if let Some(last) = entry.change_at(compact_revision)
+                        && last.tombstone()
+                        && last.revision().main == compact_revision
+                    {
+                        live.remove(last.revision());
+                    }
                     entry.prune(compact_revision, usize::MAX, |older| dead.push(older))
                 });
                 if pruned == Some(PruneOutcome::Gone) {
                     self.tree.remove(key);
                 }
+                for older in &dead {
+                    live.remove(older.revision());
+                }
                 log.mark_all_dead(dead.iter().map(|older| older.dead(key)));
             }
         }
-        let revision = self.last.max(compact_revision).max(1);
-        Store::new(
-            log,
-            KeyIndex::new(self.tree, self.resident, self.budget, revision),
-            revision,
-            compact_revision,
-        )
+        let mut index = KeyIndex::new(self.tree, self.resident, self.budget, revision);
+        index.applied_crcs = applied;
+        Store::new(log, index, revision, compact_revision, live)
     }
+}
+
+/// Completes the segments of single records with unread ones for the other frames.
+fn all_segments(mut known: Vec<Segment>, log: &StateLog, revision: i64) -> Segments {
+    known.sort_unstable_by_key(|segment| segment.last);
+    let mut known = known.into_iter().peekable();
+    let mut all = Segments::default();
+    for frame in log.frame_revisions() {
+        let before = all.list.len();
+        all.list.extend(std::iter::from_fn(|| known.next_if(|it| frame.contains(&it.last.main))));
+        if all.list.len() == before {
+            all.push_segment(Segment::unread(end_of(*frame.end())));
+        }
+    }
+    all.push_segment(Segment::unread(end_of(revision)));
+    all
 }

@@ -7,6 +7,7 @@
 
 use super::Store;
 use super::compaction_hash::{CompactionHash, LiveSegments};
+use super::crc_segments::Segments;
 use super::entry::{ChangeRef, PruneOutcome};
 use super::hash::MAX_CACHED_HASHES;
 use crate::error::{Rejection, StorageError};
@@ -42,7 +43,7 @@ struct PendingCompaction {
 enum CompactionPhase {
     Idle,
     NextHash,
-    Hash(CompactionHash),
+    Hash(Box<CompactionHash>),
     Prune(Vec<u8>),
     Settle,
     Gc,
@@ -56,6 +57,8 @@ pub(super) struct CompactionWork {
     is_running: bool,
     /// All records that this compact revision hides are counted as dead.
     pruned: i64,
+    /// A GC cycle has followed the pruning at this revision.
+    collected: i64,
     /// The store is near its quota, or its disk is filling up.
     is_tight: bool,
     /// No GC cycle has begun since space became short.
@@ -83,7 +86,7 @@ pub(super) struct CompactionRound {
 impl CompactionWork {
     /// The state after startup. The index is already pruned up to `compact_revision`, and the first
     /// round collects the dead frames.
-    pub(super) fn new(compact_revision: i64) -> Self {
+    pub(super) fn new(compact_revision: i64, live: Segments) -> Self {
         let phase =
             if compact_revision < 0 { CompactionPhase::Idle } else { CompactionPhase::Settle };
         let round = CompactionRound {
@@ -91,13 +94,14 @@ impl CompactionWork {
             target: compact_revision,
             hashes: VecDeque::new(),
             watch: None,
-            live_segments: None,
+            live_segments: Some(LiveSegments { revision: compact_revision, segments: live }),
             processed: 0,
         };
         Self {
             queue: VecDeque::new(),
             is_running: compact_revision >= 0,
             pruned: compact_revision,
+            collected: -1,
             is_tight: false,
             wants_tight_cycle: false,
             added: Arc::default(),
@@ -142,6 +146,12 @@ impl Store {
     pub fn is_compacting(&self) -> bool {
         let work = self.work.lock();
         work.is_running || !work.queue.is_empty()
+    }
+
+    /// Whether the compactions up to `revision` have freed their space, or a snapshot has replaced
+    /// this store.
+    pub fn is_compacted(&self, revision: i64) -> bool {
+        self.log.retired() || self.work.lock().collected >= revision
     }
 
     /// Whether a compaction is running, or could start because nothing holds it back.
@@ -263,7 +273,9 @@ impl Store {
                 Some(PendingCompaction { before: None, .. }) => CompactionPhase::NextHash,
                 Some(PendingCompaction { revision, before: Some(before) }) => {
                     let cached = round.live_segments.take();
-                    CompactionPhase::Hash(self.begin_compaction_hash(revision, before, cached))
+                    CompactionPhase::Hash(
+                        self.begin_compaction_hash(revision, before, cached).into(),
+                    )
                 }
             },
             CompactionPhase::Hash(hashing) => self.hash_step(hashing, &mut round)?,
@@ -278,7 +290,10 @@ impl Store {
             pause.observe(step.millis());
         }
         if was_gc && matches!(round.phase, CompactionPhase::Idle) {
-            self.work.lock().is_running = false;
+            let mut work = self.work.lock();
+            work.is_running = false;
+            work.collected = work.pruned;
+            drop(work);
             let watch = round.watch.take();
             if round.target >= 0 {
                 let took = watch.map(|watch| tracing::field::debug(watch.elapsed()));
@@ -311,9 +326,14 @@ impl Store {
         // A step may also free frames that hold no records.
         round.processed += 1;
         let processed = Cell::from_mut(&mut round.processed);
+        let hashes = self.running_hashes.all();
         let has_more = self.log.compact_step(&|record| {
             processed.update(|count| count + 1);
-            self.alive(record)
+            let is_alive = self.alive(record);
+            for hash in hashes.iter().filter(|_| !is_alive) {
+                hash.lock().before_erase(record);
+            }
+            is_alive
         })?;
         Ok(if has_more { CompactionPhase::Gc } else { CompactionPhase::Idle })
     }
@@ -344,7 +364,7 @@ impl Store {
     /// Hashes a part of the history before it is pruned.
     fn hash_step(
         &self,
-        mut hashing: CompactionHash,
+        mut hashing: Box<CompactionHash>,
         round: &mut CompactionRound,
     ) -> Result<CompactionPhase, StorageError> {
         if let Some(records) = hashing.step(self)? {
@@ -365,7 +385,7 @@ impl Store {
         let (mut last, mut scanned) = (None, 0);
         {
             let index = self.index.read();
-            for (passed, entry) in index.tree.iter_from(from).enumerate() {
+            for (passed, entry) in index.tree.iter_changed_from(from).enumerate() {
                 if passed == max_keys || bytes >= PRUNE_BYTES {
                     last = Some(entry.key().to_vec());
                     break;
@@ -379,10 +399,14 @@ impl Store {
         }
         let mut dead: Vec<(usize, ChangeRef)> = Vec::new();
         if !keys.is_empty() {
+            let hashes = self.running_hashes.all();
             let mut index = self.index.write();
             for (at, key) in keys.iter().enumerate() {
                 let max_changes = changes.saturating_sub(dead.len());
                 match index.tree.update(key, |entry| {
+                    for hash in &hashes {
+                        hash.lock().before_prune(entry, target);
+                    }
                     entry.prune(target, max_changes, |older| dead.push((at, older)))
                 }) {
                     Some(PruneOutcome::Gone) => drop(index.tree.remove(key)),
@@ -419,6 +443,18 @@ impl Store {
     pub fn pin(&self) -> Pin {
         let mut pins = self.pins.lock();
         self.add_pin(&mut pins, self.compact_revision())
+    }
+
+    /// How many batches snapshots and listings have read while they held back a compaction. It
+    /// stands still when their clients have stalled.
+    pub fn blocking_reads(&self) -> usize {
+        self.blocking_reads.load(Ordering::Relaxed)
+    }
+
+    pub(super) fn count_read(&self, pin: &Pin) {
+        if pin.compact_revision < self.compact_revision() {
+            self.blocking_reads.fetch_add(1, Ordering::Relaxed);
+        }
     }
 
     /// While the pin lives, no compaction beyond `compact_revision` begins physically.

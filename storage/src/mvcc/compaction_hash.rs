@@ -5,48 +5,52 @@
 //!
 //! | part | its segments come from | read from disk |
 //! |---|---|---|
-//! | records since | the index, as each record is applied | the edges; what predates the start |
+//! | records since | the index, as each record is applied | the edges |
 //! | older live records | the previous compaction | the segments in which only some have died |
 //!
-//! So after a restart the first compaction reads everything.
+//! After a start both come from the index files, and the frames that had none are read.
 
+use super::Store;
 use super::crc::Crc;
-use super::crc_segments::{Segment, Segments};
+use super::crc_segments::{Segment, Segments, end_of};
 use super::hash::{CHUNK_BYTES, HashState};
-use super::{CHUNK_RECORDS, Store};
 use crate::error::StorageError;
-use crate::types::Record;
-use std::collections::VecDeque;
+use crate::types::{Record, Revision};
+use std::ops::RangeInclusive;
 
 /// Keys and changes that are examined per lock acquisition.
 const SCAN_STEPS: usize = if cfg!(test) { 8 } else { 1000 };
 /// This many steps in memory count as one record of a compaction batch.
 const STEPS_PER_RECORD: usize = 16;
+/// A step reads from at most this many frames.
+const FRAMES_PER_STEP: usize = 16;
 
 /// The segments of all records that were live at a compact revision.
 #[derive(Debug)]
 pub(super) struct LiveSegments {
-    revision: i64,
-    segments: Segments,
+    pub(super) revision: i64,
+    pub(super) segments: Segments,
 }
 
 /// A compaction's hash in progress.
 pub(super) struct CompactionHash {
     state: HashState,
-    /// The next main revision to add of those since the previous compaction.
-    next_change: i64,
-    /// The segments from the index that are not added yet.
-    applied: VecDeque<Segment>,
-    /// The segments of all records since the previous compaction, and their CRC once complete.
-    added: Segments,
+    /// All records since the previous compaction, and their CRC once complete.
+    added: Refresh,
     changes: Option<Crc>,
-    /// The next key to examine for dead records; `None` after the last.
-    next_key: Option<Vec<u8>>,
-    /// The previous compaction's segments, which move to `retained` as they are brought up to date.
-    previous: Segments,
-    retained: Segments,
-    /// For each of `previous`, whether one of its records is still live.
-    has_live: Vec<bool>,
+    /// The next key to examine for dead records, and the last of its changes that was; `None` after
+    /// the last key.
+    next_key: Option<(Vec<u8>, Revision)>,
+    /// The records that were live at the previous compaction.
+    previous: Refresh,
+}
+
+/// Segments that move from `pending` to `done` as the stale ones are read.
+struct Refresh {
+    pending: Segments,
+    done: Segments,
+    /// Only the records that are live at this revision count; all if it is `None`.
+    live_at: Option<i64>,
 }
 
 impl Store {
@@ -57,26 +61,25 @@ impl Store {
         before: i64,
         cached: Option<LiveSegments>,
     ) -> CompactionHash {
+        let start = end_of(before);
         let previous = match cached.filter(|cached| cached.revision == before) {
             Some(cached) => cached.segments,
-            None => {
-                let mut all = Segments::default();
-                all.push_segment(Segment { first: 1, last: before, crc: None });
-                all
-            }
+            None => Segments { list: [Segment::unread(start)].into(), ..Segments::default() },
         };
-        let mut applied = self.index.write().applied_crcs.take_until(revision);
-        applied.retain(|segment| segment.first > before);
+        let mut added = self.index.write().applied_crcs.take_until(revision);
+        while added.after < start && added.pop().is_some() {}
+        if !added.list.is_empty() {
+            added.list.push_front(Segment::unread(added.after));
+        }
+        added.after = start;
+        added.list.push_back(Segment::unread(end_of(revision)));
+        let state = self.begin_hash(revision, before, true);
         CompactionHash {
-            state: self.begin_hash(revision, before, true),
-            next_change: before.max(0) + 1,
-            applied,
-            added: Segments::default(),
+            state,
+            added: Refresh::new(added, None),
             changes: None,
-            next_key: Some(Vec::new()),
-            has_live: vec![false; previous.list.len()],
-            previous,
-            retained: Segments::default(),
+            next_key: Some(Default::default()),
+            previous: Refresh::new(previous, Some(state.kept_at)),
         }
     }
 }
@@ -84,106 +87,138 @@ impl Store {
 impl CompactionHash {
     /// Does the next piece of work. Returns its size in records, or `None` when the hash is done.
     pub(super) fn step(&mut self, store: &Store) -> Result<Option<usize>, StorageError> {
-        if self.next_change <= self.state.revision {
-            return self.add_changes(store).map(Some);
+        if let Some(records) = self.added.step(store)? {
+            return Ok(Some(records));
         }
-        // It must be taken before any segment is invalidated.
-        self.changes.get_or_insert_with(|| self.added.total());
-        if let Some(from) = self.next_key.take() {
-            return Ok(Some(self.invalidate_dead(store, &from) / STEPS_PER_RECORD));
+        // It must be taken before any record is removed.
+        self.changes.get_or_insert_with(|| self.added.done.total());
+        if let Some((key, after)) = self.next_key.take() {
+            return Ok(Some(self.remove_dead(store, &key, after) / STEPS_PER_RECORD));
         }
-        // A segment without live records adds nothing to the hash, so it need not be read.
-        for (segment, has_live) in self.previous.list.iter_mut().zip(self.has_live.drain(..)) {
-            if !has_live {
-                segment.crc.get_or_insert_default();
-            }
-        }
-        while let Some(segment) = self.previous.list.pop_front() {
-            if segment.crc.is_none() {
-                return self.reread(store, segment).map(Some);
-            }
-            self.retained.push_segment(segment);
-        }
-        Ok(None)
+        self.previous.step(store)
     }
 
-    /// Adds the next segments from the index, and reads the next chunk of what they lack.
-    fn add_changes(&mut self, store: &Store) -> Result<usize, StorageError> {
-        while let Some(segment) = self.applied.pop_front_if(|next| next.first == self.next_change) {
-            self.added.push_segment(segment);
-            self.next_change = segment.last + 1;
-        }
-        let last = self.applied.front().map_or(self.state.revision, |next| next.first - 1);
-        let (records, next) = store.log.history(self.next_change, last, CHUNK_BYTES)?;
-        self.next_change = next.min(last + 1);
-        records.iter().for_each(|record| self.added.push(record));
-        Ok(records.len())
-    }
-
-    /// Examines some keys from `from` on, and invalidates each segment with a record of theirs that
-    /// is not live at the compact revision. Returns the number of steps.
-    fn invalidate_dead(&mut self, store: &Store, from: &[u8]) -> usize {
-        let (index, mut steps) = (store.index.read(), 0);
-        for entry in index.tree.iter_from(from) {
-            if steps >= SCAN_STEPS {
-                self.next_key = Some(entry.key().to_vec());
-                break;
-            }
-            steps += 1;
-            if let Some(live) = entry.change_at(self.state.kept_at)
-                && !live.tombstone()
-                && let Some(at) = self.previous.position(live.revision().main)
-            {
-                self.has_live[at] = true;
-            }
-            // One dead record per segment is enough; a key may have millions.
-            let mut after = 0;
-            while let Some(dead) = entry.first_dead_after(after, self.state.revision) {
-                let is_old = dead <= self.state.compact_revision;
-                let segments = if is_old { &mut self.previous } else { &mut self.added };
-                after = segments.invalidate(dead).unwrap_or(dead);
+    /// Examines some keys from `from` on, and removes from the segments those of their records that
+    /// are not live at the compact revision. Returns the number of steps.
+    fn remove_dead(&mut self, store: &Store, from: &[u8], resumed: Revision) -> usize {
+        let HashState { revision, compact_revision: before, kept_at, .. } = self.state;
+        let index = store.index.read();
+        let mut steps = 0;
+        for entry in index.tree.iter_changed_from(from) {
+            let mut after = if entry.key() == from { resumed } else { Revision::default() };
+            loop {
+                if steps == SCAN_STEPS {
+                    self.next_key = Some((entry.key().to_vec(), after));
+                    return steps;
+                }
                 steps += 1;
+                let next = entry.has_history().then(|| entry.first_revision_after(after));
+                let Some(change) = next.flatten().filter(|next| next.main <= revision) else {
+                    break;
+                };
+                if change.main > before {
+                    if !entry.is_live_at(change, revision) {
+                        self.added.done.remove(change);
+                    }
+                } else if entry.is_live_at(change, before) && !entry.is_live_at(change, kept_at) {
+                    self.previous.pending.remove(change);
+                }
+                after = change;
             }
         }
         steps
     }
 
-    fn reread(&mut self, store: &Store, mut stale: Segment) -> Result<usize, StorageError> {
-        // Adjacent segments share frames, so they are read together.
-        while let Some(adjacent) = self.previous.list.pop_front_if(|next| next.crc.is_none()) {
-            stale.last = adjacent.last;
-        }
-        let (records, next) = store.log.history(stale.first, stale.last, CHUNK_BYTES)?;
-        if next <= stale.last {
-            self.previous.list.push_front(Segment { first: next, ..stale });
-        }
-        for chunk in records.chunks(CHUNK_RECORDS) {
-            let index = store.index.read();
-            let is_live = |record: &&Record| {
-                index
-                    .tree
-                    .get(&record.kv.key)
-                    .is_some_and(|entry| entry.is_live_at(record.revision, self.state.kept_at))
-            };
-            let live: Vec<&Record> = chunk.iter().filter(is_live).collect();
-            drop(index);
-            live.into_iter().for_each(|record| self.retained.push(record));
-        }
-        Ok(records.len())
-    }
-
     /// Returns the finished hash, and the segments for the next compaction.
     pub(super) fn finish(self) -> (HashState, LiveSegments) {
-        let Self { mut state, changes, mut added, mut retained, .. } = self;
+        let Self { mut state, changes, added, previous, .. } = self;
+        let mut segments = previous.done;
         let mut total = Crc { value: state.hash, len: 0 };
-        total.concat(retained.total());
+        total.concat(segments.total());
         total.concat(changes.unwrap_or_default());
         state.hash = total.value;
         if state.kept_at != state.revision {
             // No key is live, and etcd's hash counts those of the previous compaction instead.
-            retained.list.clear();
+            segments.list.clear();
         }
-        retained.list.append(&mut added.list);
-        (state, LiveSegments { revision: state.revision, segments: retained })
+        for segment in added.done.list {
+            segments.push_segment(segment);
+        }
+        segments.list.shrink_to_fit();
+        (state, LiveSegments { revision: state.revision, segments })
+    }
+}
+
+impl Refresh {
+    fn new(pending: Segments, live_at: Option<i64>) -> Self {
+        Self { pending, done: Segments::default(), live_at }
+    }
+
+    /// Returns the number of records that it has read, or `None` if nothing was pending.
+    fn step(&mut self, store: &Store) -> Result<Option<usize>, StorageError> {
+        if self.pending.list.is_empty() {
+            return Ok(None);
+        }
+        let mut count = 0;
+        let mut bytes = 0;
+        for _ in 0..FRAMES_PER_STEP {
+            self.advance(&[], self.pending.after);
+            if self.pending.list.is_empty() || bytes >= CHUNK_BYTES {
+                break;
+            }
+            let from = successor(self.pending.after).main;
+            let (mut records, last) =
+                store.log.read_ranges(from, &|last| self.stale_ranges(last))?;
+            count += records.len();
+            bytes += records.iter().map(|record| record.kv.value.len()).sum::<usize>();
+            if let Some(live_at) = self.live_at {
+                let mut is_live = store.are_live(&records, live_at).into_iter();
+                records.retain(|_| is_live.next() == Some(true));
+            }
+            self.advance(&records, end_of(last));
+        }
+        Ok(Some(count))
+    }
+
+    /// The revisions of the stale segments that begin at or before the main revision `last`.
+    fn stale_ranges(&self, last: i64) -> Vec<RangeInclusive<Revision>> {
+        let mut ranges = Vec::new();
+        let mut first = successor(self.pending.after);
+        for segment in &self.pending.list {
+            if first.main > last {
+                break;
+            }
+            if segment.is_stale && first <= segment.last {
+                ranges.push(first..=segment.last);
+            }
+            first = successor(segment.last);
+        }
+        ranges
+    }
+
+    /// Moves on as far as it can, given the records of the stale segments up to `known`.
+    fn advance(&mut self, records: &[Record], known: Revision) {
+        let mut records = records.iter().peekable();
+        while let Some(&segment) = self.pending.list.front() {
+            if segment.is_stale {
+                while let Some(record) = records.next_if(|next| next.revision <= segment.last) {
+                    self.done.push(record);
+                }
+                self.pending.after = self.pending.after.max(known);
+                if segment.last > self.pending.after {
+                    return;
+                }
+            } else {
+                self.done.push_segment(segment);
+            }
+            self.pending.pop();
+        }
+    }
+}
+
+fn successor(revision: Revision) -> Revision {
+    match revision.sub.checked_add(1) {
+        Some(sub) => Revision::new(revision.main, sub),
+        None => Revision::new(revision.main.saturating_add(1), 0),
     }
 }

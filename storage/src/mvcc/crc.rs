@@ -6,12 +6,18 @@
 /// The CRC-32C polynomial, bit-reversed like all values here: the highest bit is x^0.
 const POLYNOMIAL: u32 = 0x82f6_3b78;
 
-/// `BYTE_SHIFTS[k]` is x^(8 * 2^k): the factor for appending 2^k bytes.
-const BYTE_SHIFTS: [u32; 64] = {
-    let mut shifts = [1 << (31 - 8); 64];
-    let mut k = 1;
+/// `BYTE_SHIFTS[k][n]` is the factor for appending n * 256^k bytes.
+static BYTE_SHIFTS: [[u32; 256]; 8] = {
+    let mut shifts = [[1 << 31; 256]; 8];
+    let mut factor = 1 << (31 - 8);
+    let mut k = 0;
     while k < shifts.len() {
-        shifts[k] = multiply(shifts[k - 1], shifts[k - 1]);
+        let mut n = 1;
+        while n < 256 {
+            shifts[k][n] = multiply(shifts[k][n - 1], factor);
+            n += 1;
+        }
+        factor = multiply(shifts[k][255], factor);
         k += 1;
     }
     shifts
@@ -43,11 +49,12 @@ impl Crc {
 
     /// Appends the bytes that `other` covers.
     pub(super) fn concat(&mut self, other: Self) {
-        let bits =
-            (0..u64::BITS - other.len.leading_zeros()).filter(|bit| other.len >> bit & 1 == 1);
-        let shifted =
-            bits.fold(self.value, |value, bit| multiply(value, BYTE_SHIFTS[bit as usize]));
-        self.value = shifted ^ other.value;
+        for (digit, shifts) in other.len.to_le_bytes().into_iter().zip(&BYTE_SHIFTS) {
+            if digit != 0 {
+                self.value = multiply(self.value, shifts[usize::from(digit)]);
+            }
+        }
+        self.value ^= other.value;
         self.len += other.len;
     }
 }

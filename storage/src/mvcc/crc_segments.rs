@@ -3,41 +3,32 @@
 
 use super::crc::Crc;
 use super::etcd_encoding;
-use crate::types::Record;
+use crate::statelog::Digest;
+use crate::types::{Record, Revision};
+use std::cell::RefCell;
 use std::collections::VecDeque;
 
-/// About one frame, the smallest read. A segment takes 40 bytes of memory.
-pub(super) const SEGMENT_BYTES: u64 = if cfg!(test) { 256 } else { 64 << 10 };
+/// What is read again when a small record dies. A pod fills a segment, so it is never read.
+const SEGMENT_BYTES: u64 = if cfg!(test) { 256 } else { 6 << 10 };
 /// Shorter values are copied into the encoding buffer, which saves two calls of the CRC.
 const COPIED_BYTES: usize = if cfg!(test) { 16 } else { 1 << 10 };
 /// The encoding buffer keeps up to this capacity.
-const SCRATCH_BYTES: usize = 128 << 10;
+const SCRATCH_BYTES: usize = 4 << 10;
+/// The number of records in a segment that has never been read.
+const UNCOUNTED: u16 = u16::MAX;
 
-/// Records from one main revision to another, inclusive.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct Segment {
-    pub(super) first: i64,
-    pub(super) last: i64,
-    /// `None` if the records must be read again.
-    pub(super) crc: Option<Crc>,
+thread_local! {
+    static SCRATCH: RefCell<Vec<u8>> = const { RefCell::new(Vec::new()) };
 }
 
-/// Segments in revision order.
-#[derive(Debug, Default)]
-pub(super) struct Segments {
-    pub(super) list: VecDeque<Segment>,
-    scratch: Vec<u8>,
+/// The revision after all changes of `main`.
+pub(super) fn end_of(main: i64) -> Revision {
+    Revision::new(main, i64::MAX)
 }
 
-impl Segments {
-    /// Appends a newer record. A main revision is never split, because reads start at one.
-    pub(super) fn push(&mut self, record: &Record) {
-        let (main, encoded) = (record.revision.main, &mut self.scratch);
-        let open = self.list.back().and_then(|segment| {
-            let crc = segment.crc.filter(|crc| segment.last == main || crc.len < SEGMENT_BYTES)?;
-            Some((segment.first, crc))
-        });
-        let (first, mut crc) = open.unwrap_or((main, Crc::default()));
+/// Appends a record to a CRC.
+pub(super) fn append_record(mut crc: Crc, record: &Record) -> Crc {
+    SCRATCH.with_borrow_mut(|encoded| {
         etcd_encoding::put_key(record, encoded);
         etcd_encoding::put_value_with(record, encoded, |encoded, value| {
             if value.len() < COPIED_BYTES {
@@ -48,22 +39,83 @@ impl Segments {
             encoded.clear();
         });
         crc.append(encoded);
-        if open.is_some() {
-            self.list.pop_back();
-        }
-        self.list.push_back(Segment { first, last: main, crc: Some(crc) });
         encoded.clear();
         encoded.shrink_to(SCRATCH_BYTES);
+    });
+    crc
+}
+
+/// What stands for a record's value in an outline.
+pub(crate) fn digest(record: &Record) -> Option<Digest> {
+    let crc = append_record(Crc::default(), record);
+    let value_len = record.kv.value.len().try_into().ok()?;
+    Some(Digest { value_len, crc: crc.value, crc_len: crc.len.try_into().ok()? })
+}
+
+/// The records after the previous segment, up to `last`.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Segment {
+    pub(super) last: Revision,
+    len: u64,
+    crc: u32,
+    records: u16,
+    /// The CRC is not valid, so the records must be read again.
+    pub(super) is_stale: bool,
+}
+
+const _: () = assert!(size_of::<Segment>() == 32, "docs/performance.md gives this size");
+
+impl Segment {
+    fn new(last: Revision, crc: Crc, records: u16) -> Self {
+        Self { last, len: crc.len, crc: crc.value, records, is_stale: false }
     }
 
-    /// Appends a newer segment, merged with the last one if both are small.
+    /// A segment of one record.
+    pub(super) fn of_digest(revision: Revision, digest: Digest) -> Self {
+        Self::new(revision, Crc { value: digest.crc, len: digest.crc_len.into() }, 1)
+    }
+
+    /// A segment of which nothing is known.
+    pub(super) fn unread(last: Revision) -> Self {
+        Self { is_stale: true, ..Self::new(last, Crc::default(), UNCOUNTED) }
+    }
+
+    fn crc(&self) -> Crc {
+        Crc { value: self.crc, len: self.len }
+    }
+}
+
+/// Segments in revision order.
+#[derive(Debug, Default)]
+pub(super) struct Segments {
+    /// The first segment begins after this revision.
+    pub(super) after: Revision,
+    pub(super) list: VecDeque<Segment>,
+}
+
+impl Segments {
+    /// Appends a newer record.
+    pub(super) fn push(&mut self, record: &Record) {
+        let open = self.list.pop_back_if(|last| !last.is_stale && last.len < SEGMENT_BYTES);
+        let crc = append_record(open.map(|open| open.crc()).unwrap_or_default(), record);
+        let records = open.map_or(0, |open| open.records) + 1;
+        self.list.push_back(Segment::new(record.revision, crc, records));
+    }
+
+    /// Appends a newer segment, merged with the last one if both are small or unread.
     pub(super) fn push_segment(&mut self, segment: Segment) {
-        match (segment.crc, self.list.back_mut()) {
-            (Some(crc), Some(Segment { last, crc: Some(before), .. }))
-                if before.len + crc.len <= SEGMENT_BYTES =>
+        match self.list.back_mut() {
+            Some(last) if last.records == UNCOUNTED && segment.records == UNCOUNTED => {
+                *last = segment;
+            }
+            Some(last)
+                if !last.is_stale
+                    && !segment.is_stale
+                    && (last.len + segment.len <= SEGMENT_BYTES || last.len == 0) =>
             {
-                before.concat(crc);
-                *last = segment.last;
+                let mut crc = last.crc();
+                crc.concat(segment.crc());
+                *last = Segment::new(segment.last, crc, last.records + segment.records);
             }
             _ => self.list.push_back(segment),
         }
@@ -71,29 +123,39 @@ impl Segments {
 
     /// Removes the segments that end at or before `main`. A later one must stay, because it may
     /// hold the first records of the revision that is being applied.
-    pub(super) fn take_until(&mut self, main: i64) -> VecDeque<Segment> {
-        let count = self.list.partition_point(|segment| segment.last <= main);
-        self.list.drain(..count).collect()
+    pub(super) fn take_until(&mut self, main: i64) -> Self {
+        let count = self.list.partition_point(|segment| segment.last.main <= main);
+        let list = self.list.split_off(count);
+        let after = self.list.back().map_or(self.after, |segment| segment.last);
+        std::mem::replace(self, Self { after, list })
     }
 
-    /// The position of the segment that holds `main`.
-    pub(super) fn position(&self, main: i64) -> Option<usize> {
-        let at = self.list.partition_point(|segment| segment.last < main);
-        self.list.get(at).is_some_and(|segment| segment.first <= main).then_some(at)
+    /// Removes the first segment.
+    pub(super) fn pop(&mut self) -> Option<Segment> {
+        self.list.pop_front().inspect(|segment| self.after = segment.last)
     }
 
-    /// Discards the CRC of the segment that holds `main`. Returns that segment's last revision.
-    pub(super) fn invalidate(&mut self, main: i64) -> Option<i64> {
-        let at = self.position(main)?;
-        let segment = &mut self.list[at];
-        segment.crc = None;
-        Some(segment.last)
+    /// Takes a record out of its segment. It must be in there, and is removed only once.
+    pub(super) fn remove(&mut self, revision: Revision) {
+        let at = self.list.partition_point(|segment| segment.last < revision);
+        let Some(segment) = self.list.get_mut(at) else { return };
+        match segment.records {
+            0 | UNCOUNTED => {}
+            1 => *segment = Segment::new(segment.last, Crc::default(), 0),
+            _ => {
+                segment.records -= 1;
+                segment.is_stale = true;
+            }
+        }
     }
 
-    /// The CRC of all segments that have one.
+    /// The CRC of all segments, none of which may be stale.
     pub(super) fn total(&self) -> Crc {
         let mut total = Crc::default();
-        self.list.iter().filter_map(|segment| segment.crc).for_each(|crc| total.concat(crc));
+        for segment in &self.list {
+            assert!(!segment.is_stale, "{segment:?} is hashed without being read");
+            total.concat(segment.crc());
+        }
         total
     }
 }

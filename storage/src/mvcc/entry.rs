@@ -198,21 +198,15 @@ impl IndexEntry {
             .is_some_and(|change| change.revision() == revision && !change.tombstone())
     }
 
-    /// The lowest main revision in (`after`, `compact`] with a change that is not a live put at
-    /// `compact`.
-    pub fn first_dead_after(&self, after: i64, compact: i64) -> Option<i64> {
-        if !self.has_history() {
-            return None;
-        }
-        let older = self.older.as_ref().and_then(|older| {
-            older.get(older.partition_point(|older| older.main <= after)).copied()
-        });
-        let first = older.unwrap_or_else(|| ChangeRef::of(&self.item));
-        // If the first change is the live one, no other follows up to `compact`.
-        let is_dead = after < first.main
-            && first.main <= compact
-            && !self.is_live_at(first.revision(), compact);
-        is_dead.then_some(first.main)
+    /// The revision of the first change after `after`.
+    pub fn first_revision_after(&self, after: Revision) -> Option<Revision> {
+        let older = self
+            .older
+            .as_ref()
+            .and_then(|older| older.get(older.partition_point(|older| older.revision() <= after)));
+        older
+            .map(ChangeRef::revision)
+            .or_else(|| Some(self.item.revision()).filter(|it| *it > after))
     }
 
     fn is_newest_at(&self, at: Revision) -> bool {

@@ -1,10 +1,14 @@
 //! etcd's HashKV: the CRC-32C of the history, encoded as in etcd's `key` bucket.
 
-use super::entry::IndexEntry;
-use super::{CHUNK_RECORDS, ReadError, Store, etcd_encoding};
+use super::crc::Crc;
+use super::crc_segments::append_record;
+use super::running_hash::{Removed, RunningHash};
+use super::scan::missing;
+use super::{CHUNK_RECORDS, ReadError, Store};
 use crate::error::{Rejection, StorageError};
 use crate::measure::{Histogram, Stopwatch};
 use crate::types::Record;
+use parking_lot::Mutex;
 
 /// Number of compaction hashes that are cached.
 pub(super) const MAX_CACHED_HASHES: usize = 10;
@@ -75,8 +79,8 @@ impl Store {
     }
 
     /// Computes the hash, bypassing the cached compaction hashes, which treat tombstones
-    /// differently. `between` is called after each chunk of about 1 MiB. History is pinned
-    /// meanwhile.
+    /// differently. `between` is called after each chunk of about 1 MiB. Compaction goes on
+    /// meanwhile, and does not change the result.
     ///
     /// # Errors
     /// See [`Self::hash_kv`].
@@ -85,10 +89,26 @@ impl Store {
         revision: i64,
         between: &mut dyn FnMut(),
     ) -> Result<(u32, i64, i64), ReadError> {
+        let hash = self.hash_kv_while(revision, &mut || {
+            between();
+            true
+        })?;
+        Ok(hash.expect("it is never cancelled"))
+    }
+
+    /// Like [`Self::hash_kv_in_steps`], but returns `None` once `should_continue` returns false.
+    ///
+    /// # Errors
+    /// See [`Self::hash_kv`].
+    pub fn hash_kv_while(
+        &self,
+        revision: i64,
+        should_continue: &mut dyn FnMut() -> bool,
+    ) -> Result<Option<(u32, i64, i64)>, ReadError> {
         let pin = self.pin();
         if revision < 0 {
             // No change is that old, so etcd hashes nothing.
-            return Ok((crc32c::crc32c(b"key"), pin.compact_revision(), revision));
+            return Ok(Some((crc32c::crc32c(b"key"), pin.compact_revision(), revision)));
         }
         let at = if revision == 0 { pin.revision() } else { revision };
         if at > pin.revision() {
@@ -98,10 +118,19 @@ impl Store {
             return Err(Rejection::Compacted.into());
         }
         let mut hashing = self.begin_hash(at, pin.compact_revision(), false);
-        while !self.hash_some(&mut hashing)? {
-            between();
+        let running = self.running_hashes.add(RunningHash {
+            remaining: 1..=at,
+            compact_revision: hashing.compact_revision,
+            kept_at: hashing.kept_at,
+            removed: Removed::new(),
+        });
+        let _pin = running.is_none().then_some(pin);
+        while !self.hash_some(&mut hashing, running.as_deref())? {
+            if !should_continue() {
+                return Ok(None);
+            }
         }
-        Ok((hashing.hash, hashing.compact_revision, at))
+        Ok(Some((hashing.hash, hashing.compact_revision, at)))
     }
 
     pub(super) fn cache_hash(&self, done: HashState) {
@@ -132,30 +161,47 @@ impl Store {
     }
 
     /// Hashes the next chunk; returns true when done.
-    pub(super) fn hash_some(&self, hashing: &mut HashState) -> Result<bool, StorageError> {
+    pub(super) fn hash_some(
+        &self,
+        hashing: &mut HashState,
+        running: Option<&Mutex<RunningHash>>,
+    ) -> Result<bool, StorageError> {
         if hashing.next > hashing.revision {
             return Ok(true);
         }
         let (records, next) = self.log.history(hashing.next, hashing.revision, CHUNK_BYTES)?;
-        let mut bytes = Vec::new();
-        for records in records.chunks(CHUNK_RECORDS) {
-            let index = self.index.read();
-            let counts = |record: &&Record| {
-                let is_live =
-                    |entry: &IndexEntry| entry.is_live_at(record.revision, hashing.kept_at);
-                record.revision.main > hashing.compact_revision
-                    || index.tree.get(&record.kv.key).is_some_and(is_live)
-            };
-            let counting: Vec<&Record> = records.iter().filter(counts).collect();
-            drop(index);
-            for record in counting {
-                etcd_encoding::put_key(record, &mut bytes);
-                etcd_encoding::put_value(record, &mut bytes);
+        let old = records.partition_point(|it| it.revision.main <= hashing.compact_revision);
+        let counts = self.are_live(&records[..old], hashing.kept_at);
+        let removed = running.map(|running| running.lock().advance(next));
+        let mut removed = removed.unwrap_or_default().into_iter().peekable();
+        let mut crc = Crc { value: hashing.hash, len: 0 };
+        for (at, record) in records.iter().enumerate() {
+            while let Some((revision, erased)) = removed.next_if(|it| it.0 < record.revision) {
+                crc.concat(erased.ok_or_else(|| missing(revision))?);
+            }
+            if removed.next_if(|it| it.0 == record.revision).is_some() || at >= old || counts[at] {
+                crc = append_record(crc, record);
             }
         }
-        hashing.hash = crc32c::crc32c_append(hashing.hash, &bytes);
+        for (revision, erased) in removed {
+            crc.concat(erased.ok_or_else(|| missing(revision))?);
+        }
+        hashing.hash = crc.value;
         hashing.next = next;
         Ok(next > hashing.revision)
+    }
+
+    /// For each record, whether it is a put and its key's state at the main revision `main`.
+    pub(super) fn are_live(&self, records: &[Record], main: i64) -> Vec<bool> {
+        let mut are_live = Vec::with_capacity(records.len());
+        for records in records.chunks(CHUNK_RECORDS) {
+            let index = self.index.read();
+            are_live.extend(records.iter().map(|record| {
+                let entry = index.tree.get(&record.kv.key);
+                entry.is_some_and(|entry| entry.is_live_at(record.revision, main))
+            }));
+        }
+        are_live
     }
 
     /// Whether any key exists at a revision or, with `tombstones`, was deleted at

@@ -70,9 +70,19 @@ impl PackedKv {
     /// Encodes a record. The value is included only if it is to be `resident` (cached). A tombstone
     /// has none.
     pub fn new(record: &Record, resident: bool) -> Self {
-        let kv = &record.kv;
+        Self::of(record, ValueSlot::of(&record.kv.value, resident))
+    }
+
+    /// Encodes a record whose value was not read.
+    pub fn unread(record: &Record, value_len: u64) -> Self {
         let value =
-            if record.tombstone { ValueSlot::None } else { ValueSlot::of(&kv.value, resident) };
+            if value_len == 0 { ValueSlot::Cached(&[]) } else { ValueSlot::OnDisk(value_len) };
+        Self::of(record, value)
+    }
+
+    fn of(record: &Record, value: ValueSlot<'_>) -> Self {
+        let kv = &record.kv;
+        let value = if record.tombstone { ValueSlot::None } else { value };
         let meta = KvMeta {
             revision: record.revision,
             create_revision: kv.create_revision,

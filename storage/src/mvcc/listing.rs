@@ -171,6 +171,7 @@ impl RangeListing {
     /// # Errors
     /// The disk fails, or a snapshot has replaced this state.
     pub fn next(&mut self, bytes_max: usize) -> Result<Vec<KeyValue>, ReadError> {
+        self.store.count_read(&self.pinned.pin);
         if self.buffered.len() == 0 {
             self.buffered = Vec::new().into_iter();
             self.read(bytes_max)?;

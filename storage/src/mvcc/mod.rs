@@ -41,6 +41,7 @@ mod read_cost;
 mod readahead;
 mod recent_changes;
 mod retention;
+mod running_hash;
 #[cfg(test)]
 mod scale_tests;
 mod scan;
@@ -56,6 +57,7 @@ mod value_cache;
 pub use builder::StoreBuilder;
 pub use check::CheckProgress;
 pub use compact::Pin;
+pub(crate) use crc_segments::digest;
 pub use listing::{KvShape, RangeListing};
 pub use partitions::{KeyPartition, prefix_end};
 pub use read::{MaybeDeferred, PinnedRange, RangeCursor};
@@ -70,11 +72,13 @@ use crate::measure::Measures;
 use crate::statelog::StateLog;
 use crate::types::Record;
 use compact::{CompactionWork, Pins};
+use crc_segments::Segments;
 use hash::HashState;
 use index::KeyIndex;
 use parking_lot::{Mutex, RwLock};
 use readahead::Readahead;
 use retention::WatchRetention;
+use running_hash::RunningHashes;
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, AtomicUsize, Ordering};
@@ -106,13 +110,22 @@ pub struct Store {
     retained: WatchRetention,
     work: Mutex<CompactionWork>,
     hashes: Mutex<VecDeque<HashState>>,
+    running_hashes: RunningHashes,
     readahead: Mutex<Readahead>,
     /// Bytes that large reads have reserved (`read_budget.rs`).
     reserved_bytes: AtomicUsize,
+    /// See [`Self::blocking_reads`].
+    blocking_reads: AtomicUsize,
 }
 
 impl Store {
-    fn new(log: Arc<StateLog>, mut index: KeyIndex, revision: i64, compact_revision: i64) -> Self {
+    fn new(
+        log: Arc<StateLog>,
+        mut index: KeyIndex,
+        revision: i64,
+        compact_revision: i64,
+        live: Segments,
+    ) -> Self {
         index.changes = log.alive();
         Self {
             log,
@@ -121,9 +134,11 @@ impl Store {
             pins: Arc::default(),
             compacted: AtomicI64::new(compact_revision),
             retained: WatchRetention::new(compact_revision),
-            work: Mutex::new(CompactionWork::new(compact_revision)),
+            work: Mutex::new(CompactionWork::new(compact_revision, live)),
             hashes: Mutex::default(),
+            running_hashes: RunningHashes::default(),
             readahead: Mutex::default(),
+            blocking_reads: AtomicUsize::new(0),
             reserved_bytes: AtomicUsize::new(0),
         }
     }
@@ -163,6 +178,7 @@ impl Store {
         from: i64,
         bytes_max: usize,
     ) -> Result<(Vec<Record>, i64), StorageError> {
+        self.count_read(pin);
         let (mut records, next) = self.log.history(from, pin.revision(), bytes_max)?;
         let compacted =
             records.partition_point(|record| record.revision.main <= pin.compact_revision());

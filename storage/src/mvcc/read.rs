@@ -1,6 +1,7 @@
 //! Range reads, with etcd's semantics.
 
 use super::compact::Pin;
+use super::readahead::PageSize;
 use super::scan::{BatchLimits, RangeKey, ScanCursor, kvs};
 use super::{ReadError, Store};
 use crate::command::Range;
@@ -23,7 +24,7 @@ pub struct PinnedRange {
     pub(super) revision: i64,
     /// Number of keys in the range; `None` if that takes a full scan.
     count: Option<i64>,
-    _pin: Pin,
+    pub(super) pin: Pin,
 }
 
 /// The result of an operation in an entry: the data itself if it is small and cached, else a pinned
@@ -63,7 +64,7 @@ impl Store {
     ) -> PinnedRange {
         let range = Range { key: key.clone(), range_end: range_end.clone(), ..Range::default() };
         let count = Some(i64::try_from(count).unwrap_or(i64::MAX));
-        PinnedRange { range, at, revision: at.main, count, _pin: self.pin() }
+        PinnedRange { range, at, revision: at.main, count, pin: self.pin() }
     }
 
     /// Number of keys in a range at revision `at`.
@@ -99,7 +100,7 @@ impl Store {
             requested => Revision::new(requested, i64::MAX),
         };
         let count = self.index.read().count(&range.key, &range.range_end, counted_at(at));
-        Ok(PinnedRange { range: range.clone(), at, revision, count, _pin: pin })
+        Ok(PinnedRange { range: range.clone(), at, revision, count, pin })
     }
 
     /// Number of keys in the range, regardless of the limit. May need a full scan, which is too
@@ -222,13 +223,12 @@ impl Store {
     }
 
     fn readahead_bytes(&self, start: &[u8], last: &[u8], next: &[u8], found: &[RangeKey]) -> usize {
-        let ahead = self.readahead.lock().on_page(
-            start,
-            last,
-            next,
-            found.iter().any(RangeKey::is_prefetchable),
-        );
-        ahead.min(self.index.read().budget.max_readahead())
+        let needs_disk = found.iter().any(RangeKey::is_prefetchable);
+        let size = PageSize {
+            bytes: found.iter().map(RangeKey::value_len).sum(),
+            max_window: if needs_disk { self.index.read().budget.max_readahead() } else { 0 },
+        };
+        self.readahead.lock().on_page(start, last, next, size)
     }
 
     /// Builds the result from the keys found. Filters, sort order and limit are evaluated before

@@ -104,6 +104,11 @@ impl RangeKey {
         Self { kv, missing }
     }
 
+    /// The length of the value, if it is loaded or its key's newest.
+    pub(super) fn value_len(&self) -> usize {
+        if let Unloaded::Value(_, length) = self.missing { length } else { self.kv.value.len() }
+    }
+
     /// Whether something must still be read from disk.
     pub(super) fn is_partial(&self) -> bool {
         self.missing != Unloaded::Nothing

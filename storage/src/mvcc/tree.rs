@@ -178,6 +178,11 @@ impl KeyTree {
         }
     }
 
+    /// Like [`Self::iter_from`], but skips the subtrees in which every key has just one put.
+    pub fn iter_changed_from(&self, key: &[u8]) -> Iter<'_> {
+        self.iter_from(key).skipping_unchanged()
+    }
+
     /// The last entry below `key`; `None` is unbounded.
     pub fn last_below(&self, key: Option<&[u8]>) -> Option<&IndexEntry> {
         let mut node = &self.root;

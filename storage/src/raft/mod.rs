@@ -32,6 +32,7 @@ use crate::engine::{self, Completion, Engine, RecoveryEvent, VerifiedStore};
 use crate::error::StorageError;
 use crate::statelog::{Recovery, StateLog};
 use crate::types::LogPosition;
+use std::cell::RefCell;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
@@ -153,11 +154,18 @@ pub fn open(
     })
 }
 
+/// Writes the index file of one segment; see [`Engine::needs_index`]. It blocks. A failure only makes
+/// the next start slower.
+pub fn write_segment_index(engine: &Engine) {
+    engine.write_index(|body| crate::statelog::outline(body, crate::mvcc::digest));
+}
+
 impl Options {
     /// The engine's options, completed with what only the layers above it know.
     fn for_engine(&self) -> engine::Options {
         let cuts = crate::statelog::find_cuts;
-        engine::Options { memory_bytes: self.memory_bytes, cuts, ..self.engine.clone() }
+        let marks = crate::statelog::find_marks;
+        engine::Options { memory_bytes: self.memory_bytes, cuts, marks, ..self.engine.clone() }
     }
 }
 
@@ -166,19 +174,22 @@ fn verify(
     directory: &Path,
     options: &Options,
 ) -> Result<(VerifiedStore, Arc<State>, Option<types::Vote>), StorageError> {
-    let mut recovery = Recovery::new();
-    let mut parts = StateRecovery::new(options.memory_bytes)?;
+    let begin = || StateRecovery::new(options.memory_bytes).map(|parts| (Recovery::new(), parts));
+    let found = RefCell::new(begin()?);
     let engine_options = options.for_engine();
     let progress = Arc::clone(&engine_options.progress);
-    let verified = Engine::verify(directory, engine_options, &mut |event| match event {
+    let mut visit = |event| match event {
         RecoveryEvent::Frame(id, frame) => {
+            let (recovery, parts) = &mut *found.borrow_mut();
             recovery.frame(id, frame, &mut |record| parts.record(record))
         }
-        RecoveryEvent::Reset => {
-            (recovery, parts) = (Recovery::new(), StateRecovery::new(options.memory_bytes)?);
-            Ok(())
-        }
+        RecoveryEvent::Reset => begin().map(|empty| *found.borrow_mut() = empty),
+    };
+    let verified = Engine::verify_unindexed(directory, engine_options, &mut visit, &mut |frame| {
+        let (recovery, parts) = &mut *found.borrow_mut();
+        recovery.indexed_frame(frame, &mut |record, digest| parts.add(record, Some(digest)))
     })?;
+    let (recovery, parts) = found.into_inner();
     let VerifiedStore { engine, recovered, .. } = &verified;
     progress.begin("sorting the index of keys", 0, 0);
     let (applied, deltas, frames) = recovery.finish()?;

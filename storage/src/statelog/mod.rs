@@ -9,6 +9,7 @@
 mod frame_table;
 mod gc;
 pub(crate) mod open;
+mod outline;
 mod read;
 mod recovery;
 mod self_check;
@@ -19,15 +20,16 @@ mod tests;
 mod unit;
 
 pub use frame_table::{DeadRecord, FrameInfo, FrameTable, Payload};
+pub(crate) use outline::{Digest, outline};
 pub use recovery::{Recovered, Recovery};
 pub use unit::find_cuts;
-pub(crate) use unit::{Change, Units};
+pub(crate) use unit::{Change, Units, find_marks};
 
 use crate::command::state::Delta;
-use crate::engine::{Engine, FRAME_BYTES_MAX, FrameId, StateFrame};
+use crate::engine::{Engine, FRAME_BYTES_MAX, FrameId, Piece, StateFrame};
 use crate::error::StorageError;
 use crate::measure::Measures;
-use crate::types::{LogPosition, Record};
+use crate::types::{LogPosition, Record, Revision};
 use bytes::Bytes;
 use open::OpenFrame;
 use parking_lot::{Mutex, RwLock};
@@ -55,6 +57,14 @@ pub trait Frames: Send + Sync {
         id: FrameId,
         revisions: &RangeInclusive<i64>,
     ) -> Result<Option<Bytes>, StorageError>;
+    /// The pieces of a frame that hold `wanted`; `None` if it must be read whole.
+    fn read_pieces(
+        &self,
+        _id: FrameId,
+        _wanted: &[RangeInclusive<Revision>],
+    ) -> Option<Vec<Piece>> {
+        None
+    }
     /// Blocks until the queue and the disk can take more frames. Hold no lock that Raft needs.
     fn make_room(&self) {}
 }
@@ -75,6 +85,9 @@ impl Frames for Engine {
         revisions: &RangeInclusive<i64>,
     ) -> Result<Option<Bytes>, StorageError> {
         Engine::read_revisions(self, id, revisions)
+    }
+    fn read_pieces(&self, id: FrameId, wanted: &[RangeInclusive<Revision>]) -> Option<Vec<Piece>> {
+        Engine::read_pieces(self, id, wanted)
     }
     fn make_room(&self) {
         self.wait_for_queue();
@@ -271,6 +284,13 @@ impl StateLog {
     pub fn held_bytes(&self) -> u64 {
         let open = self.open.lock().live_bytes() as u64;
         open + self.table.read().held_bytes()
+    }
+
+    /// The main revisions of each frame that has records, in order.
+    pub(crate) fn frame_revisions(&self) -> Vec<RangeInclusive<i64>> {
+        let table = self.table.read();
+        let spans = table.iter().map(|info| info.span).filter(|span| span.first_revision > 0);
+        spans.map(|span| span.first_revision..=span.last_revision).collect()
     }
 
     /// Number of frames.

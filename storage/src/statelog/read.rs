@@ -9,6 +9,7 @@ use super::StateLog;
 use super::frame_table::{FrameInfo, FrameTable};
 use super::recovery::damaged;
 use super::unit::{RecordRef, RecordRefs};
+use crate::engine::Piece;
 use crate::error::StorageError;
 use crate::types::{Record, Revision};
 use bytes::Bytes;
@@ -68,7 +69,7 @@ impl StateLog {
         )
     }
 
-    /// Passes all wanted records of a frame to `visit` at once, with the frame's body if it can be
+    /// Passes all wanted records of a piece to `visit` at once, with the piece's bytes if they can be
     /// shared.
     fn find(
         &self,
@@ -86,16 +87,19 @@ impl StateLog {
             let count_in = |info: &FrameInfo| {
                 wanted.partition_point(|(revision, _)| revision.main <= info.span.last_revision)
             };
-            let revisions = |info: &FrameInfo| revision.main..=wanted[count_in(info) - 1].0.main;
-            let Some((info, body)) =
-                self.body_of(|table| table.holding(revision.main), revisions)?
+            let read = |info: &FrameInfo| {
+                let ranges = wanted[..count_in(info)].iter().map(|(at, _)| *at..=*at);
+                self.pieces_of(info, &ranges.collect::<Vec<_>>())
+            };
+            let Some((info, pieces)) =
+                self.read_frame(|table| table.holding(revision.main), read)?
             else {
                 lost = Some(*revision);
                 wanted = &wanted[1..];
                 continue;
             };
             let here = count_in(&info);
-            let found = pick(&body, &wanted[..here]).ok_or_else(|| malformed(&info))?;
+            let found = pick(&pieces, &wanted[..here]).ok_or_else(|| malformed(&info))?;
             if found.len() < here {
                 // Both are sorted.
                 let there = found.iter().map(|(_, record)| Some(record.revision)).chain([None]);
@@ -105,7 +109,13 @@ impl StateLog {
                     .find(|((revision, _), there)| Some(*revision) != *there)
                     .map(|((revision, _), _)| *revision);
             }
-            visit(Some(&body), &found);
+            let mut rest = &found[..];
+            for Piece { bytes, .. } in &pieces {
+                let is_inside = |key: &[u8]| bytes.as_ptr_range().contains(&key.as_ptr());
+                let count = rest.iter().take_while(|(_, record)| is_inside(record.key)).count();
+                visit(Some(bytes), &rest[..count]);
+                rest = &rest[count..];
+            }
             wanted = &wanted[here..];
         }
         Ok(VisitOutcome { is_complete: true, lost })
@@ -144,17 +154,74 @@ impl StateLog {
         }
     }
 
-    /// The frame that `choose` selects, with a part of its body that holds its `revisions`. Retries
-    /// if the frame is replaced in between.
-    fn body_of(
+    /// The pieces of a frame that hold `wanted`; `None` if the frame was replaced.
+    fn pieces_of(
+        &self,
+        info: &FrameInfo,
+        wanted: &[RangeInclusive<Revision>],
+    ) -> Result<Option<Vec<Piece>>, StorageError> {
+        let Some((first, last)) = wanted.first().zip(wanted.last()) else {
+            return Ok(Some(Vec::new()));
+        };
+        if let Some(pieces) = self.frames.read_pieces(info.id, wanted) {
+            return Ok(Some(pieces));
+        }
+        let body = self.frames.read_revisions(info.id, &(first.start().main..=last.end().main))?;
+        Ok(body.map(|bytes| vec![Piece { bytes, changes_left: 0 }]))
+    }
+
+    /// Reads from the first frame with a main revision of at least `from`, which may be the open
+    /// one. `wanted` gets the last main revision that this covers, and returns ascending ranges.
+    /// The result is their records, and that revision.
+    pub(crate) fn read_ranges(
+        &self,
+        from: i64,
+        wanted: &dyn Fn(i64) -> Vec<RangeInclusive<Revision>>,
+    ) -> Result<(Vec<Record>, i64), StorageError> {
+        let is_in = |ranges: &[RangeInclusive<Revision>], revision: Revision| {
+            let at = ranges.partition_point(|range| *range.end() < revision);
+            ranges.get(at).is_some_and(|range| range.contains(&revision))
+        };
+        let read = |info: &FrameInfo| {
+            let mut ranges = wanted(info.span.last_revision);
+            ranges.retain(|range| range.end().main >= info.span.first_revision);
+            let Some(pieces) = self.pieces_of(info, &ranges)? else { return Ok(None) };
+            let mut records = Vec::new();
+            for piece in &pieces {
+                for record in RecordRefs::of_piece(piece) {
+                    let record = record.map_err(|()| malformed(info))?;
+                    if is_in(&ranges, record.revision) {
+                        records.push(record.record(|part| piece.bytes.slice_ref(part)));
+                    }
+                }
+            }
+            Ok(Some(records))
+        };
+        let from = from.max(1);
+        loop {
+            if let Some((info, found)) = self.read_frame(|all| all.holding_or_after(from), read)? {
+                return Ok((found, info.span.last_revision));
+            }
+            let ranges = wanted(i64::MAX);
+            let open = self.open.lock();
+            if self.table.read().last_revision() < from {
+                let found = open.from(from).filter(|record| is_in(&ranges, record.revision));
+                return Ok((found.map(|record| copy_record(&record)).collect(), i64::MAX));
+            }
+        }
+    }
+
+    /// The frame that `choose` selects, with what `read` gets of it. Retries if the frame is
+    /// replaced in between.
+    fn read_frame<T>(
         &self,
         choose: impl Fn(&FrameTable) -> Option<FrameInfo>,
-        revisions: impl Fn(&FrameInfo) -> RangeInclusive<i64>,
-    ) -> Result<Option<(FrameInfo, Bytes)>, StorageError> {
+        read: impl Fn(&FrameInfo) -> Result<Option<T>, StorageError>,
+    ) -> Result<Option<(FrameInfo, T)>, StorageError> {
         let mut missed = None;
         loop {
             let Some(info) = choose(&self.table.read()) else { return Ok(None) };
-            if let Some(body) = self.frames.read_revisions(info.id, &revisions(&info))? {
+            if let Some(body) = read(&info)? {
                 return Ok(Some((info, body)));
             }
             if missed == Some(info.id) {
@@ -233,8 +300,9 @@ impl StateLog {
                 let main = record.revision.main;
                 (main >= next && (main > to || !visit(body, &record))).then(|| main.min(to + 1))
             };
+            let read = |info: &FrameInfo| self.frames.read_revisions(info.id, &(next..=to));
             if let Some((info, body)) =
-                self.body_of(|table| table.holding_or_after(next), |_| next..=to)?
+                self.read_frame(|table| table.holding_or_after(next), read)?
             {
                 if info.span.first_revision > to {
                     return Ok(to + 1);
@@ -264,10 +332,13 @@ fn malformed(info: &FrameInfo) -> StorageError {
     damaged(info.id, "its units are malformed")
 }
 
-/// Finds the sorted `wanted` revisions in a body; `None` if the body is malformed.
-fn pick<'b>(body: &'b [u8], wanted: &[(Revision, usize)]) -> Option<Vec<(usize, RecordRef<'b>)>> {
+/// Finds the sorted `wanted` revisions in a frame's pieces; `None` if one is malformed.
+fn pick<'b>(
+    pieces: &'b [Piece],
+    wanted: &[(Revision, usize)],
+) -> Option<Vec<(usize, RecordRef<'b>)>> {
     let (mut wanted, mut found) = (wanted.iter().peekable(), Vec::new());
-    for record in RecordRefs::new(body) {
+    for record in pieces.iter().flat_map(RecordRefs::of_piece) {
         let record = record.ok()?;
         // Both sequences ascend, so one pass is enough.
         while wanted.next_if(|(revision, _)| *revision < record.revision).is_some() {}

@@ -1,9 +1,10 @@
 //! State recovery: rebuilds the frame table and collects the deltas when a store is opened.
 
 use super::frame_table::{FrameInfo, FrameTable, Payload};
+use super::outline::Digest;
 use super::unit::{Change, Units};
 use crate::command::state::{Delta, delta};
-use crate::engine::{FrameId, StateFrame};
+use crate::engine::{FrameId, IndexedFrame, StateFrame};
 use crate::error::StorageError;
 use crate::types::{LogPosition, Record};
 use bytes::Bytes;
@@ -50,11 +51,40 @@ impl Recovery {
         frame: StateFrame,
         on_record: &mut dyn FnMut(Record),
     ) -> Result<(), StorageError> {
+        self.add(id, frame.body.len(), frame, |record| {
+            let value_len = record.kv.value.len();
+            on_record(record);
+            Some(value_len)
+        })
+    }
+
+    /// Like [`Self::frame`], but the records lack their values.
+    pub(crate) fn indexed_frame(
+        &mut self,
+        frame: IndexedFrame,
+        on_record: &mut dyn FnMut(Record, Digest),
+    ) -> Result<(), StorageError> {
+        let outline = StateFrame { span: frame.span, body: frame.outline };
+        self.add(frame.id, frame.plain_bytes as usize, outline, |mut record| {
+            let digest = Digest::take(&mut record)?;
+            on_record(record, digest);
+            Some(digest.value_len as usize)
+        })
+    }
+
+    /// `on_record` returns the length of the value, or `None` for a malformed record.
+    fn add(
+        &mut self,
+        id: FrameId,
+        bytes: usize,
+        frame: StateFrame,
+        mut on_record: impl FnMut(Record) -> Option<usize>,
+    ) -> Result<(), StorageError> {
         let span = frame.span;
         let mut info = FrameInfo {
             id,
             span,
-            bytes: frame.body.len(),
+            bytes,
             records: 0,
             dead: 0,
             held: 0,
@@ -72,8 +102,9 @@ impl Recovery {
                         return Err(damaged(id, "a record lies outside its revisions"));
                     }
                     info.records += 1;
-                    info.payload.total += record.kv.key.len() + record.kv.value.len();
-                    on_record(record);
+                    info.payload.total += record.kv.key.len();
+                    info.payload.total +=
+                        on_record(record).ok_or_else(|| damaged(id, "its units are malformed"))?;
                 }
                 Change::Delta(bytes) => {
                     info.last_delta = Some(located.position.index);

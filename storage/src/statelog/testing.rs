@@ -81,7 +81,8 @@ impl Frames for FakeFrames {
         revisions: &std::ops::RangeInclusive<i64>,
     ) -> Result<Option<Bytes>, StorageError> {
         Ok(self.read_state(id)?.map(|body| {
-            let cuts = super::find_cuts(&body);
+            let mut cuts = super::find_cuts(&body);
+            cuts.retain(|cut| !cut.is_inner());
             let from = cuts.iter().rfind(|cut| cut.last_revision < *revisions.start());
             let last = *revisions.end().max(revisions.start());
             let to = cuts.iter().find(|cut| cut.last_revision >= last);

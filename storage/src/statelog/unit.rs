@@ -11,7 +11,7 @@
 //! header still covers these entries.
 
 use crate::command::state::Delta;
-use crate::engine::Cut;
+use crate::engine::{Cut, Mark, Piece};
 use crate::types::{KeyValue, LogPosition, Record, Revision};
 use bytes::{Buf, BufMut, Bytes};
 use prost::Message;
@@ -23,6 +23,10 @@ const TOMBSTONE: u8 = 1;
 /// A section of a frame ends with the first unit that reaches this size: about two pods. Smaller
 /// sections are read faster, but compress worse.
 const SECTION_BYTES: usize = 16 << 10;
+/// It also ends with this many records, once it has a quarter of that size.
+const SECTION_RECORDS: usize = 16;
+/// A section never holds more than this besides its smallest record.
+const NEIGHBOUR_BYTES: usize = 24 << 10;
 
 /// A change of a unit.
 #[derive(Clone, Debug, PartialEq)]
@@ -189,6 +193,12 @@ impl<'b> RecordRefs<'b> {
         Self { rest: body, left: 0 }
     }
 
+    /// The records of a piece, which may end inside a unit.
+    pub fn of_piece(piece: &'b Piece) -> impl Iterator<Item = Result<RecordRef<'b>, ()>> {
+        let mut records = Self { rest: &piece.bytes, left: piece.changes_left };
+        std::iter::from_fn(move || if records.rest.is_empty() { None } else { records.next() })
+    }
+
     /// Iterates over a single change.
     pub fn of_change(change: &'b [u8]) -> Self {
         Self { rest: change, left: 1 }
@@ -269,18 +279,45 @@ impl<'b> Iterator for RecordRefs<'b> {
     }
 }
 
-/// Where the engine may cut a body into sections: between units, and between main revisions.
+/// For each record, the mark at the end of the previous one, and the bytes from there to its end.
+fn marks(body: &[u8]) -> impl Iterator<Item = (Mark, usize)> {
+    let mut records = RecordRefs::new(body);
+    std::iter::from_fn(move || {
+        let before = records.rest.len();
+        let changes_left = records.left;
+        let revision = records.next()?.ok()?.revision;
+        let mark = Mark { offset: body.len() - before, revision, changes_left };
+        Some((mark, before - records.rest.len()))
+    })
+}
+
+/// Where a read of a body may begin.
+pub(crate) fn find_marks(body: &[u8]) -> Vec<Mark> {
+    marks(body).map(|(mark, _)| mark).collect()
+}
+
+/// Where the engine may cut a body into sections: between units and main revisions, unless a
+/// transaction is too large for that.
 pub fn find_cuts(body: &[u8]) -> Vec<Cut> {
-    let (mut records, mut cuts) = (RecordRefs::new(body), Vec::new());
-    let (mut start, mut last_revision) = (0, 0);
-    while records.rest.len() >= SECTION_BYTES / 4 {
-        let (offset, ends_unit) = (body.len() - records.rest.len(), records.left == 0);
-        let Some(Ok(record)) = records.next() else { break };
-        if ends_unit && offset - start >= SECTION_BYTES && record.revision.main > last_revision {
-            cuts.push(Cut { offset, last_revision });
-            start = offset;
+    let mut cuts: Vec<Cut> = Vec::new();
+    let mut last_revision = 0;
+    let mut records = 0;
+    let mut smallest = usize::MAX;
+    for (Mark { offset, revision, changes_left }, len) in marks(body) {
+        let bytes = offset - cuts.last().map_or(0, |cut| cut.offset);
+        let is_between = changes_left == 0 && revision.main > last_revision;
+        let goal = if records < SECTION_RECORDS { SECTION_BYTES } else { SECTION_BYTES / 4 };
+        let is_due = bytes >= goal
+            && body.len() - offset >= SECTION_BYTES / 4
+            && (is_between || changes_left >= SECTION_RECORDS as u64 / 2);
+        smallest = smallest.min(len);
+        if is_due || bytes + len - smallest > NEIGHBOUR_BYTES {
+            cuts.push(if is_between { Cut { offset, last_revision } } else { Cut::inner(offset) });
+            records = 0;
+            smallest = len;
         }
-        last_revision = record.revision.main;
+        records += 1;
+        last_revision = revision.main;
     }
     cuts
 }

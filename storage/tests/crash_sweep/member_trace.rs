@@ -136,6 +136,7 @@ pub async fn trace(directory: &Path, seed: u64, entries: u64, format: StorageFor
     tracer.put().await;
     while tracer.member.next < entries {
         tracer.work().await;
+        rusd_storage::raft::write_segment_index(&tracer.member.opened.engine);
         if tracer.rng.below(entries / 3) == 0 {
             tracer.install(source.path()).await;
         }

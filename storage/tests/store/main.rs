@@ -7,6 +7,8 @@
 //! |---|---|
 //! | `engine`, `engine_scale` | frames: ordering and sizes |
 //! | `segments` | damaged segments, and the cleaning of freed frames |
+//! | `indexes` | index files, block maps and overtaken hashes, against a store without them |
+//! | `read_costs` | the bytes that a get, a LIST, a compaction and a start read |
 //! | `scrub` | files that are damaged or deleted while in use |
 //! | `salvage` | merging damaged directories |
 //! | `journal` | the write-ahead log on another disk |
@@ -36,6 +38,7 @@ mod engine_scale;
 mod format;
 mod garbage;
 mod grants;
+mod indexes;
 mod interrupted_replace;
 mod journal;
 mod large;
@@ -43,6 +46,8 @@ mod leases;
 mod limits;
 mod online_defrag;
 mod raft;
+#[cfg(target_os = "linux")]
+mod read_costs;
 mod repair;
 mod resume;
 mod revision_exhaustion;

@@ -32,8 +32,10 @@ const LARGE_TXN_OPS: usize = 1000;
 /// How long a physical compaction waits for the watch dispatcher to read the events that it would
 /// erase. A healthy dispatcher needs far less.
 const HUB_TIMEOUT: Duration = Duration::from_secs(5);
-/// How often a physical compaction polls the watch dispatcher.
-const HUB_POLL_INTERVAL: Duration = Duration::from_millis(1);
+/// How long it waits for a reader that makes no progress. That may be the caller itself.
+const STALLED_READER_TIMEOUT: Duration = Duration::from_secs(3);
+/// How often it polls both.
+const COMPACTION_POLL_INTERVAL: Duration = Duration::from_millis(2);
 /// How long it waits for continuous backup to upload them; `etcdctl` gives up after 5 s.
 const BACKUP_TIMEOUT: Duration = Duration::from_secs(3);
 const BACKUP_POLL_INTERVAL: Duration = Duration::from_millis(20);
@@ -333,6 +335,7 @@ impl Api {
     /// Waits until the compacted revisions are physically removed from this member.
     pub(super) async fn compact_physically(&self) -> Result<(), Status> {
         let (store, batch) = (self.server.state.store(), self.server.config.compaction_batch_limit);
+        let revision = store.compact_revision();
         let released = async {
             while store.waits_for_backup() && is_hold_ending(&self.server) {
                 tokio::time::sleep(BACKUP_POLL_INTERVAL).await;
@@ -340,18 +343,32 @@ impl Api {
         };
         // What is still held is removed in the background, after its upload.
         let _ = tokio::time::timeout(BACKUP_TIMEOUT, released).await;
-        blocking(move || {
-            let began = Instant::now();
-            loop {
-                while store.compact_some(batch)? {}
-                // Events that the watch dispatcher has not read yet cannot be erased.
-                if !store.waits_for_hub() || began.elapsed() > HUB_TIMEOUT {
-                    return Ok(());
-                }
-                std::thread::sleep(HUB_POLL_INTERVAL);
+        let mut reads = None;
+        let mut progressed = Instant::now();
+        loop {
+            let compacting = store.clone();
+            blocking(move || {
+                while compacting.compact_some(batch)? {}
+                Ok(())
+            })
+            .await?;
+            if store.is_compacted(revision) || store.waits_for_backup() && !store.waits_for_hub() {
+                return Ok(());
             }
-        })
-        .await
+            if reads != Some(store.blocking_reads()) {
+                reads = Some(store.blocking_reads());
+                progressed = Instant::now();
+            }
+            let timeout = if store.waits_for_hub() { HUB_TIMEOUT } else { STALLED_READER_TIMEOUT };
+            if progressed.elapsed() > timeout {
+                tracing::warn!(
+                    revision,
+                    "a stalled reader holds compacted revisions; they are removed when it ends"
+                );
+                return Ok(());
+            }
+            tokio::time::sleep(COMPACTION_POLL_INTERVAL).await;
+        }
     }
 }
 

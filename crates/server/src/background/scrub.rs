@@ -1,8 +1,11 @@
 //! Schedules and paces the disk scrub, which reads every file past the page cache, and writes a
-//! damaged or deleted one again while its contents are still readable.
+//! damaged or deleted one again while its contents are still readable. It also has the sealed
+//! segments indexed, since it verifies what a start then skips.
 
 use crate::Server;
+use rusd_network::tick;
 use rusd_storage::engine::{Engine, Pace, ScrubError};
+use rusd_storage::raft::write_segment_index;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::mpsc::{self, RecvTimeoutError};
 use std::time::{Duration, Instant};
@@ -14,6 +17,8 @@ const POLL_INTERVAL: Duration = Duration::from_secs(10);
 /// The time between the starts of two passes: at least this, and a multiple of the last one's.
 const MIN_PASS_INTERVAL: Duration = Duration::from_secs(60);
 const PASS_INTERVAL_FACTOR: u32 = 3;
+/// The delay between the searches for segments without an index file.
+const INDEX_INTERVAL: Duration = Duration::from_secs(1);
 /// How often a purge of the log is requested, and the delay between the requests.
 const PURGE_ATTEMPTS: usize = 100;
 const PURGE_RETRY_DELAY: Duration = Duration::from_millis(50);
@@ -27,7 +32,19 @@ pub async fn run(server: &Server) {
             let _ = paced(server, |engine, _| engine.restore_deleted()).await;
         }
     };
-    tokio::join!(deletions, passes(server));
+    tokio::join!(deletions, passes(server), write_indexes(server));
+}
+
+async fn write_indexes(server: &Server) {
+    loop {
+        tick::every(INDEX_INTERVAL).await;
+        while server.engine.needs_index() {
+            let engine = server.engine.clone();
+            if tokio::task::spawn_blocking(move || write_segment_index(&engine)).await.is_err() {
+                break;
+            }
+        }
+    }
 }
 
 async fn passes(server: &Server) {

@@ -85,8 +85,9 @@ async fn compare(server: &Server, before: Trust, has_waited: bool) -> Option<Tru
     }
     // A diverged member may have more revisions than the others.
     let revision = server.state.store().revision().min(survey.revision().unwrap_or(i64::MAX));
-    let question =
-        pb::HashQuestion { revision, paced: before == Trust::Uncompared, ..Default::default() };
+    // A paced hash of a large store outlasts the RPC's timeout.
+    let paced = before == Trust::Uncompared && !has_waited;
+    let question = pb::HashQuestion { revision, paced, ..Default::default() };
     let (own, mut others) =
         tokio::join!(local_hash(&server.state, question), survey.hashes(question));
     let own = own?;

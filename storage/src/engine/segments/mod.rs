@@ -13,16 +13,20 @@
 //! A freed frame stays in its segment until all others there are freed or moved (`reclaim.rs`).
 
 mod correct;
+mod index;
 mod manifest;
 mod record;
 mod recover;
 mod scrub;
 
 pub use correct::correct_flipped_bits;
+pub use index::{IndexedFrame, MakeOutline, remove as remove_index};
 pub use manifest::{Entry as ManifestEntry, decode as decode_manifest};
 pub use record::{EXTENSION, PREFIX_BYTES, Record, file_name};
+pub use recover::FoundFrame;
 
 use super::Options;
+use super::blocks::BlockMap;
 use super::body::StoredPart;
 use super::files::{
     allocate, disable_copy_on_write, failed, is_out_of_space, keep_owner, sync_directory,
@@ -80,6 +84,8 @@ struct Segment {
     /// The id of each record's frame, unless it is freed.
     frames: Vec<Option<u64>>,
     is_synced: bool,
+    /// It has an index file, or has had its attempt at one.
+    is_index_settled: bool,
 }
 
 /// How full a segment is.
@@ -198,6 +204,11 @@ impl Segments {
         Ok(record)
     }
 
+    /// The block map of a body that is stored as `parts`.
+    pub fn map_blocks(&self, parts: &[StoredPart], body: &[u8]) -> BlockMap {
+        BlockMap::new(parts, &(self.options.marks)(body))
+    }
+
     /// Frees a frame as of the next commit.
     pub fn free(&self, record: &Record) {
         let mut table = self.table.lock();
@@ -300,7 +311,15 @@ impl Table {
 impl Segment {
     fn new(file: SegmentFile) -> Self {
         let file = Arc::new(file);
-        Self { file, bytes: 0, live_bytes: 0, checksum: 0, frames: Vec::new(), is_synced: false }
+        Self {
+            file,
+            bytes: 0,
+            live_bytes: 0,
+            checksum: 0,
+            frames: Vec::new(),
+            is_synced: false,
+            is_index_settled: false,
+        }
     }
 
     fn next_record(&self, prefix: [u8; record::PREFIX_BYTES]) -> Record {
@@ -329,6 +348,7 @@ impl DeadSegments {
             // It must stay intact while it has readers, or if someone has moved it away.
             let unused = Arc::into_inner(file).filter(|_| path.exists());
             unused.into_iter().for_each(|file| truncate_gradually(&file.file));
+            remove_index(&path);
             remove_file(&path);
         }
     }

@@ -11,6 +11,7 @@ use crate::error::StorageError;
 use bytes::{Buf, BufMut, Bytes};
 use std::fs::File;
 use std::io;
+use std::ops::Range;
 use std::os::unix::fs::FileExt;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -97,6 +98,13 @@ impl Record {
             return Err(self.damaged(BadFrame::Checksum));
         }
         decode(bytes.into(), self.file.number).map_err(|bad| self.damaged(bad))
+    }
+
+    /// Some of its bytes, which the caller must verify.
+    pub fn read_unverified(&self, range: Range<usize>) -> Option<Bytes> {
+        let mut bytes = (range.end as u64 <= self.bytes).then(|| vec![0; range.len()])?;
+        self.file.file.read_exact_at(&mut bytes, self.offset + range.start as u64).ok()?;
+        Some(bytes.into())
     }
 
     /// An error that names the file and the record.

@@ -1,6 +1,7 @@
 //! Crash recovery of the segments. Everything that the manifest lists must be there and intact.
 //! Whatever else is there was never committed, or is freed, and is removed after verification.
 
+use super::index::{self, IndexedFrame};
 use super::manifest::{self, Entry};
 use super::record::{self, PREFIX_BYTES, Record, SegmentFile};
 use super::{BTRFS_BYTES_MIN, Segment, Segments, remove_file};
@@ -18,15 +19,23 @@ use std::sync::Arc;
 /// At most this much of a segment's blocks belongs to the file system's own structures.
 const EXTENT_TREE_BYTES: u64 = 128 << 10;
 
-type Visit<'a> = &'a mut dyn FnMut(&Record, Header, Vec<StoredPart>) -> Result<(), StorageError>;
+/// A live frame.
+pub enum FoundFrame {
+    Read(Header, Vec<StoredPart>),
+    Indexed(IndexedFrame),
+}
+
+type Visit<'a> = &'a mut dyn FnMut(&Record, FoundFrame) -> Result<(), StorageError>;
 
 impl Segments {
     /// Verifies the segments of a manifest, and passes each live frame to `visit`. Writes nothing.
+    /// With `uses_indexes`, a valid index file stands in for its segment.
     pub fn open(
         number: u64,
         path: &Path,
         manifest: &[u8],
         options: &Options,
+        uses_indexes: bool,
         visit: Visit<'_>,
     ) -> Result<Self, StorageError> {
         let entries = manifest::decode(manifest)
@@ -35,8 +44,11 @@ impl Segments {
         options.progress.begin("reading the data and building the index of keys", 0, total);
         let segments = Self::new(number, path, options);
         let mut done = 0;
+        let last = entries.last().map(|entry| entry.number);
         for entry in entries {
-            let segment = scan(segments.open_file(&entry)?, &entry, visit)?;
+            // A crash may have undone the sealing of the last segment, which then grows again.
+            let uses_index = uses_indexes && Some(entry.number) != last;
+            let segment = scan(segments.open_file(&entry)?, &entry, uses_index, visit)?;
             segments.table.lock().segments.insert(entry.number, segment);
             done += entry.bytes;
             options.progress.reached(done, entry.bytes);
@@ -64,11 +76,16 @@ impl Segments {
     /// `was_closed` in this place, the rest may be a fresh copy, and is synced.
     pub fn repair(&self, was_closed: bool) -> Result<(), StorageError> {
         for entry in fs::read_dir(&**self.path).into_iter().flatten().flatten() {
-            let name = entry.file_name();
-            let number = name.to_str().and_then(|name| name.strip_suffix(record::EXTENSION));
-            let number: Option<u64> = number.and_then(|number| number.parse().ok());
-            if number.is_some_and(|number| !self.table.lock().segments.contains_key(&number)) {
-                remove_file(&entry.path());
+            let path = entry.path();
+            let number = path.file_stem().and_then(|stem| stem.to_str()?.parse::<u64>().ok());
+            let Some(number) = number else { continue };
+            let has_index = self.table.lock().segments.get(&number).map(|it| it.is_index_settled);
+            if path.extension().is_some_and(|it| it == index::EXTENSION) {
+                if has_index != Some(true) {
+                    index::remove(&path);
+                }
+            } else if has_index.is_none() && path.to_string_lossy().ends_with(record::EXTENSION) {
+                remove_file(&path);
             }
         }
         let (last, end) = self.table.lock().end();
@@ -93,13 +110,21 @@ impl Segments {
     }
 }
 
-fn scan(file: SegmentFile, entry: &Entry, visit: Visit<'_>) -> Result<Segment, StorageError> {
-    let mut segment = Segment { is_synced: true, ..Segment::new(file) };
+fn scan(
+    file: SegmentFile,
+    entry: &Entry,
+    uses_index: bool,
+    visit: Visit<'_>,
+) -> Result<Segment, StorageError> {
+    let indexed = uses_index.then(|| index::load(&file, entry)).flatten();
+    let is_index_settled = indexed.is_some();
+    let mut indexed = indexed.into_iter().flatten();
+    let mut segment = Segment { is_synced: true, is_index_settled, ..Segment::new(file) };
     let file = Arc::clone(&segment.file);
     for is_live in &entry.is_live {
         let possible = PREFIX_BYTES as u64..=entry.bytes - segment.bytes;
-        let mut prefix = [0; PREFIX_BYTES];
-        if !possible.is_empty() {
+        let (mut prefix, frame) = indexed.next().unwrap_or_default();
+        if !is_index_settled && !possible.is_empty() {
             let read = file.file.read_exact_at(&mut prefix, segment.bytes);
             read.map_err(|error| file.failed("read", error))?;
         }
@@ -107,9 +132,17 @@ fn scan(file: SegmentFile, entry: &Entry, visit: Visit<'_>) -> Result<Segment, S
         if !possible.contains(&record.bytes) {
             return Err(record.damaged("its length is impossible"));
         }
-        let frame = is_live.then(|| record.read()).transpose()?;
-        segment.push(&record, frame.as_ref().map(|(header, _)| header.id));
-        frame.map_or(Ok(()), |(header, parts)| visit(&record, header, parts))?;
+        if !is_live {
+            segment.push(&record, None);
+        } else if let Some(frame) = frame {
+            segment.push(&record, Some(frame.id.0));
+            visit(&record, FoundFrame::Indexed(frame))?;
+        } else {
+            // An index lacks a frame whose freeing a crash has undone.
+            let (header, parts) = record.read()?;
+            segment.push(&record, Some(header.id));
+            visit(&record, FoundFrame::Read(header, parts))?;
+        }
     }
     if (segment.bytes, segment.checksum) != (entry.bytes, entry.checksum) {
         return Err(damaged(&file.path(), "its checksum does not match the manifest".into()));

@@ -1,7 +1,7 @@
 //! Applies each kind of job to the Db: append, truncate, purge, and state frame writes.
 
 use super::{Writer, encode_position};
-use crate::engine::body::{StoredPart, encode_state_body, stored_bytes};
+use crate::engine::body::{StoredPart, stored_bytes};
 use crate::engine::db_writer::DbWriter;
 use crate::engine::disk::{INSERTED_BYTES_MIN, RingName};
 use crate::engine::frame::{FrameKind, HEADER, Header};
@@ -153,8 +153,9 @@ impl Writer {
         replaced: Vec<u64>,
     ) -> Result<(), StorageError> {
         let header = Header { replaced, ..Header::new(FrameKind::State, id.0, frame.span) };
-        let parts = encode_state_body(&frame.body, self.compresses(), self.shared.options.cuts);
-        let location = self.write_state(header, &parts)?;
+        let (parts, blocks) =
+            self.encode_state(&frame.body, self.compresses(), self.shared.options.cuts);
+        let location = self.write_state(header, &parts, blocks)?;
         self.state_upto = self.state_upto.max(Some(frame.span.last));
         self.shared.frame_bytes.fetch_add(location.bytes(), Ordering::Relaxed);
         let before = self.shared.state.lock().insert(id.0, location);
@@ -173,7 +174,7 @@ impl Writer {
         if !is_current || !self.disk.segments().map_or(Ok(false), |all| all.reserve(&parts))? {
             return Ok(());
         }
-        let new = self.write_state(header, &parts)?;
+        let new = self.write_state(header, &parts, old.blocks())?;
         self.shared.state.lock().insert(id, new);
         self.free_state(old)
     }

@@ -294,7 +294,7 @@ fn a_compaction_in_the_middle_of_an_entry_does_not_change_the_next_hash() {
     txn.put(&put("k3", "v")).expect("storage").expect("accepted");
     let second = txn.publish();
     let mut full = store.begin_hash(second, first, true);
-    while !store.hash_some(&mut full).expect("storage") {}
+    while !store.hash_some(&mut full, None).expect("storage") {}
     store.compact(second).expect("valid");
     while store.compact_step().expect("storage") {}
     assert_eq!(store.compaction_hash(second), Some((full.hash, first)));
@@ -364,7 +364,7 @@ proptest! {
                     let revision = fixture.revision - i64::from(one % 4);
                     if revision > fixture.compacted.max(-1) {
                         let mut full = fixture.store.begin_hash(revision, fixture.compacted, true);
-                        while !fixture.store.hash_some(&mut full).expect("storage") {}
+                        while !fixture.store.hash_some(&mut full, None).expect("storage") {}
                         expected.push((revision, (full.hash, fixture.compacted)));
                         fixture.compact(revision);
                     }

@@ -13,12 +13,22 @@ pub struct Iter<'a> {
     leaf: std::slice::Iter<'a, IndexEntry>,
     /// Entries left until the next prefetch.
     until_prefetch: usize,
+    skips_unchanged: bool,
 }
 
 impl<'a> Iter<'a> {
     /// Starts with the rest of a leaf. `inner` has the rest of each ancestor, root first.
     pub(super) fn new(inner: Vec<std::slice::Iter<'a, Child>>, leaf: &'a [IndexEntry]) -> Self {
-        Self { inner, leaf: leaf.iter(), until_prefetch: KEYS_BEFORE_PREFETCH }
+        Self {
+            inner,
+            leaf: leaf.iter(),
+            until_prefetch: KEYS_BEFORE_PREFETCH,
+            skips_unchanged: false,
+        }
+    }
+
+    pub(super) fn skipping_unchanged(self) -> Self {
+        Self { skips_unchanged: true, ..self }
     }
 
     /// Touches the last byte of each upcoming key. Keys are scattered in memory, and a tight loop
@@ -47,6 +57,7 @@ impl<'a> Iterator for Iter<'a> {
                 continue;
             };
             match &child.node {
+                _ if self.skips_unchanged && child.sum.revisions == child.sum.keys as u64 => {}
                 Node::Leaf(leaf) => self.leaf = leaf.entries().iter(),
                 Node::Inner(children) => self.inner.push(children.iter()),
             }
