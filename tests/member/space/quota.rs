@@ -182,6 +182,24 @@ async fn garbage_that_a_snapshot_holds_back_stops_writes_at_twice_the_quota() {
     .await;
 }
 
+#[tokio::test]
+async fn a_physical_compaction_waits_for_a_snapshot_unless_that_has_stalled() {
+    let cluster = Cluster::running(1, &[]).await;
+    let [client, mut reader] =
+        [(); 2].map(|()| Client::long_timeout(&cluster.members[0].client_url()));
+    for _ in 0..20 {
+        client.put("key", vec![b'v'; 1_000_000]).await.expect("a put");
+    }
+    let mut snapshot = reader.maintenance.snapshot(pb::SnapshotRequest {}).await.expect("a stream");
+    let compacted_size = || async {
+        compact(&client).await;
+        client.status().await.expect("a status").db_size
+    };
+    assert!(compacted_size().await > 20_000_000);
+    let read = async { while snapshot.get_mut().message().await.expect("a chunk").is_some() {} };
+    assert!(tokio::join!(compacted_size(), read).0 < 2_000_000);
+}
+
 /// The follower replays five times its quota, and its garbage collection is throttled.
 #[tokio::test]
 async fn a_follower_catches_up_without_an_alarm() {
