@@ -116,7 +116,7 @@ pub fn encode_state_body(body: &Bytes, may_compress: bool, find_cuts: FindCuts) 
     vec![StoredPart::encode_state(body.clone(), may_compress, find_cuts)]
 }
 
-/// Compresses a state frame for a segment, with a section for each cut. An inner cut makes it a run.
+/// Compresses a state frame for a segment, in sections. An inner cut makes it a run.
 pub fn encode_segment_body(body: &Bytes, cuts: &[Cut]) -> Vec<StoredPart> {
     let mut ends: Vec<usize> = (FRAME_BYTES_MAX..body.len()).step_by(FRAME_BYTES_MAX).collect();
     let fits = ends.is_empty();

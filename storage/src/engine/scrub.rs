@@ -34,7 +34,15 @@ impl Engine {
     /// # Errors
     /// A file is not known to be intact now. The store stays in service.
     pub fn scrub_segments(&self, pace: Pace<'_>) -> Result<(), ScrubError> {
-        self.check_segments(&|segments, number| segments.verify(number, pace))
+        self.scrub_segments_from(0, pace)
+    }
+
+    /// Like [`Self::scrub_segments`], but begins at position `first`, modulo their number.
+    ///
+    /// # Errors
+    /// As [`Self::scrub_segments`].
+    pub fn scrub_segments_from(&self, first: usize, pace: Pace<'_>) -> Result<(), ScrubError> {
+        self.check_segments(first, &|segments, number| segments.verify(number, pace))
     }
 
     /// Scrubs sled's files, and those that point to them.
@@ -88,7 +96,7 @@ impl Engine {
     /// # Errors
     /// As [`Self::scrub_segments`].
     pub fn restore_deleted(&self) -> Result<(), ScrubError> {
-        let segments = self.check_segments(&Segments::check_name);
+        let segments = self.check_segments(0, &Segments::check_name);
         let number = self.db_number();
         let named = self.disk().check_name();
         self.mend_db(number, named).and(segments)
@@ -218,11 +226,15 @@ impl Engine {
     /// Rewrites each segment that fails `check`. Lost data ends the round.
     fn check_segments(
         &self,
+        first: usize,
         check: &dyn Fn(&Segments, u64) -> Result<(), ScrubError>,
     ) -> Result<(), ScrubError> {
         let Some(segments) = self.current_segments() else { return Ok(()) };
         let mut outcome = Ok(());
-        for number in segments.usage().into_iter().map(|segment| segment.number) {
+        let mut all = segments.usage();
+        let first = first % all.len();
+        all.rotate_left(first);
+        for number in all.into_iter().map(|segment| segment.number) {
             let is_used = || {
                 self.current_segments().is_some_and(|now| Arc::ptr_eq(&now, &segments))
                     && segments.contains(number)

@@ -445,7 +445,7 @@ impl Store {
         self.add_pin(&mut pins, self.compact_revision())
     }
 
-    /// How many batches snapshots and listings have read while they held back a compaction. It
+    /// How many batches readers have read while they held back a compaction. It
     /// stands still when their clients have stalled.
     pub fn blocking_reads(&self) -> usize {
         self.blocking_reads.load(Ordering::Relaxed)

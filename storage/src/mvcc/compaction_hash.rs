@@ -24,6 +24,8 @@ const SCAN_STEPS: usize = if cfg!(test) { 8 } else { 1000 };
 const STEPS_PER_RECORD: usize = 16;
 /// A step reads from at most this many frames.
 const FRAMES_PER_STEP: usize = 16;
+/// It ends after this many valid segments in a row, because apply may be waiting to run one.
+const SEGMENTS_PER_STEP: usize = if cfg!(test) { 8 } else { 4096 };
 
 /// The segments of all records that were live at a compact revision.
 #[derive(Debug)]
@@ -35,9 +37,8 @@ pub(super) struct LiveSegments {
 /// A compaction's hash in progress.
 pub(super) struct CompactionHash {
     state: HashState,
-    /// All records since the previous compaction, and their CRC once complete.
+    /// All records since the previous compaction.
     added: Refresh,
-    changes: Option<Crc>,
     /// The next key to examine for dead records, and the last of its changes that was; `None` after
     /// the last key.
     next_key: Option<(Vec<u8>, Revision)>,
@@ -49,6 +50,9 @@ pub(super) struct CompactionHash {
 struct Refresh {
     pending: Segments,
     done: Segments,
+    /// The CRC of the first `summed` of `done`; of all once nothing is pending.
+    total: Crc,
+    summed: usize,
     /// Only the records that are live at this revision count; all if it is `None`.
     live_at: Option<i64>,
 }
@@ -77,7 +81,6 @@ impl Store {
         CompactionHash {
             state,
             added: Refresh::new(added, None),
-            changes: None,
             next_key: Some(Default::default()),
             previous: Refresh::new(previous, Some(state.kept_at)),
         }
@@ -90,8 +93,6 @@ impl CompactionHash {
         if let Some(records) = self.added.step(store)? {
             return Ok(Some(records));
         }
-        // It must be taken before any record is removed.
-        self.changes.get_or_insert_with(|| self.added.done.total());
         if let Some((key, after)) = self.next_key.take() {
             return Ok(Some(self.remove_dead(store, &key, after) / STEPS_PER_RECORD));
         }
@@ -131,11 +132,11 @@ impl CompactionHash {
 
     /// Returns the finished hash, and the segments for the next compaction.
     pub(super) fn finish(self) -> (HashState, LiveSegments) {
-        let Self { mut state, changes, added, previous, .. } = self;
+        let Self { mut state, added, previous, .. } = self;
         let mut segments = previous.done;
         let mut total = Crc { value: state.hash, len: 0 };
-        total.concat(segments.total());
-        total.concat(changes.unwrap_or_default());
+        total.concat(previous.total);
+        total.concat(added.total);
         state.hash = total.value;
         if state.kept_at != state.revision {
             // No key is live, and etcd's hash counts those of the previous compaction instead.
@@ -151,7 +152,7 @@ impl CompactionHash {
 
 impl Refresh {
     fn new(pending: Segments, live_at: Option<i64>) -> Self {
-        Self { pending, done: Segments::default(), live_at }
+        Self { pending, done: Segments::default(), total: Crc::default(), summed: 0, live_at }
     }
 
     /// Returns the number of records that it has read, or `None` if nothing was pending.
@@ -163,7 +164,7 @@ impl Refresh {
         let mut bytes = 0;
         for _ in 0..FRAMES_PER_STEP {
             self.advance(&[], self.pending.after);
-            if self.pending.list.is_empty() || bytes >= CHUNK_BYTES {
+            if self.pending.list.front().is_none_or(|next| !next.is_stale) || bytes >= CHUNK_BYTES {
                 break;
             }
             let from = successor(self.pending.after).main;
@@ -177,6 +178,12 @@ impl Refresh {
             }
             self.advance(&records, end_of(last));
         }
+        // The last segment may still grow.
+        let end = self.done.list.len().saturating_sub(usize::from(!self.pending.list.is_empty()));
+        for segment in self.done.list.range(self.summed..end) {
+            self.total.concat(segment.crc());
+        }
+        self.summed = end;
         Ok(Some(count))
     }
 
@@ -196,9 +203,10 @@ impl Refresh {
         ranges
     }
 
-    /// Moves on as far as it can, given the records of the stale segments up to `known`.
+    /// Moves on, given the records of the stale segments up to `known`.
     fn advance(&mut self, records: &[Record], known: Revision) {
         let mut records = records.iter().peekable();
+        let mut moved = 0;
         while let Some(&segment) = self.pending.list.front() {
             if segment.is_stale {
                 while let Some(record) = records.next_if(|next| next.revision <= segment.last) {
@@ -208,7 +216,10 @@ impl Refresh {
                 if segment.last > self.pending.after {
                     return;
                 }
+            } else if moved >= SEGMENTS_PER_STEP && records.peek().is_none() {
+                return;
             } else {
+                moved += 1;
                 self.done.push_segment(segment);
             }
             self.pending.pop();

@@ -80,7 +80,8 @@ impl Segment {
         Self { is_stale: true, ..Self::new(last, Crc::default(), UNCOUNTED) }
     }
 
-    fn crc(&self) -> Crc {
+    pub(super) fn crc(&self) -> Crc {
+        assert!(!self.is_stale, "{self:?} is hashed without being read");
         Crc { value: self.crc, len: self.len }
     }
 }
@@ -147,15 +148,5 @@ impl Segments {
                 segment.is_stale = true;
             }
         }
-    }
-
-    /// The CRC of all segments, none of which may be stale.
-    pub(super) fn total(&self) -> Crc {
-        let mut total = Crc::default();
-        for segment in &self.list {
-            assert!(!segment.is_stale, "{segment:?} is hashed without being read");
-            total.concat(segment.crc());
-        }
-        total
     }
 }

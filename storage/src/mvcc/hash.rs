@@ -124,8 +124,11 @@ impl Store {
             kept_at: hashing.kept_at,
             removed: Removed::new(),
         });
-        let _pin = running.is_none().then_some(pin);
+        let pin = running.is_none().then_some(pin);
         while !self.hash_some(&mut hashing, running.as_deref())? {
+            if let Some(pin) = &pin {
+                self.count_read(pin);
+            }
             if !should_continue() {
                 return Ok(None);
             }

@@ -154,8 +154,8 @@ pub fn open(
     })
 }
 
-/// Writes the index file of one segment; see [`Engine::needs_index`]. It blocks. A failure only makes
-/// the next start slower.
+/// Writes the index file of one segment; see [`Engine::needs_index`]. It blocks. A failure only
+/// makes the next start slower.
 pub fn write_segment_index(engine: &Engine) {
     engine.write_index(|body| crate::statelog::outline(body, crate::mvcc::digest));
 }

@@ -69,7 +69,7 @@ impl StateLog {
         )
     }
 
-    /// Passes all wanted records of a piece to `visit` at once, with the piece's bytes if they can be
+    /// Passes all wanted records of a piece to `visit` at once, with its bytes if they can be
     /// shared.
     fn find(
         &self,

@@ -230,7 +230,7 @@ async fn damage_that_a_start_skips_is_never_served_and_found_by_the_next() {
         assert_refused(true);
         let member = open(directory.path(), options()).await;
         if is_scrubbed {
-            let result = member.opened.engine.scrub_segments(&|_| true);
+            let result = member.opened.engine.scrub_segments_from(1001, &|_| true);
             assert!(matches!(result, Err(ScrubError::Lost(_))));
         } else {
             let get = Range { key: key(0).into(), ..Range::default() };

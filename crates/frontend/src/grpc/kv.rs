@@ -149,7 +149,7 @@ impl Kv for Api {
             .await;
         if request.physical {
             // Wait even if this compaction was rejected: an earlier one may still be running.
-            self.compact_physically().await?;
+            self.compact_physically(true).await?;
         }
         outcome?;
         Ok(Response::new(pb::CompactionResponse { header: self.header(0) }))
@@ -332,8 +332,9 @@ impl Api {
         .await
     }
 
-    /// Waits until the compacted revisions are physically removed from this member.
-    pub(super) async fn compact_physically(&self) -> Result<(), Status> {
+    /// Waits until the compacted revisions are physically removed from this member. Without
+    /// `waits_for_readers`, what snapshots and listings hold is left to the background.
+    pub(super) async fn compact_physically(&self, waits_for_readers: bool) -> Result<(), Status> {
         let (store, batch) = (self.server.state.store(), self.server.config.compaction_batch_limit);
         let revision = store.compact_revision();
         let released = async {
@@ -352,8 +353,16 @@ impl Api {
                 Ok(())
             })
             .await?;
-            if store.is_compacted(revision) || store.waits_for_backup() && !store.waits_for_hub() {
+            // In this order, because another thread may finish in between.
+            let is_pending = store.is_compacting();
+            let is_deferred = store.waits_for_backup() || !waits_for_readers;
+            if store.is_compacted(revision) || is_deferred && !store.waits_for_hub() {
                 return Ok(());
+            }
+            if !is_pending {
+                return Err(Status::unavailable(
+                    "compaction failed; the member's log has the cause",
+                ));
             }
             if reads != Some(store.blocking_reads()) {
                 reads = Some(store.blocking_reads());

@@ -106,7 +106,7 @@ impl Maintenance for Api {
         let _not_serving =
             self.server.config.stop_grpc_on_defrag.then(|| self.serving_state.stop_serving());
         self.server.state.request_full_gc();
-        self.compact_physically().await?;
+        self.compact_physically(false).await?;
         reclaim::defragment(&self.server).await?;
         self.server.requests.defragment.took(watch.elapsed());
         Ok(Response::new(pb::DefragmentResponse { header: self.header_since_v3_8(0) }))

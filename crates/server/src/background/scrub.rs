@@ -62,7 +62,7 @@ async fn passes(server: &Server) {
         });
         let has_passed = report(server, small_files.await)
             & report(server, scrub_db(server).await)
-            & report(server, paced(server, Engine::scrub_segments).await);
+            & report(server, paced(server, scrub_segments).await);
         measures.is_failing.store(!has_passed, Relaxed);
         let interval = if has_passed {
             measures.passed();
@@ -72,6 +72,11 @@ async fn passes(server: &Server) {
         };
         next = began + interval.max(began.elapsed() * PASS_INTERVAL_FACTOR);
     }
+}
+
+/// Begins anywhere, so that a member that restarts before a pass ends still gets to all of them.
+fn scrub_segments(engine: &Engine, pace: Pace<'_>) -> Result<(), ScrubError> {
+    engine.scrub_segments_from(rand::random::<u32>() as usize, pace)
 }
 
 /// The identity file, unless it is damaged in the page cache. A member that joins may replace it.
