@@ -55,7 +55,7 @@ func TestProcessIsReadyAndGoes(t *testing.T) {
 	if err := os.WriteFile(script, []byte("#!/bin/sh\necho starting >&2\necho '{\"msg\":\""+ReadyLine+"\"}' >&2\nexec sleep 600\n"), 0o755); err != nil {
 		t.Fatal(err)
 	}
-	c, err := NewCluster(Server{"etcd", script}, t.TempDir(), 3, nil)
+	c, err := NewCluster(Server{Name: "etcd", Bin: script}, t.TempDir(), 3, nil)
 	if err != nil {
 		t.Fatal(err)
 	}
