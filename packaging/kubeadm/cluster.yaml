@@ -7,3 +7,16 @@ etcd:
     # Both are set by scripts/package.sh.
     imageRepository: localhost/rusd
     imageTag: 0.0.0
+    # Lets `rusd undo` reach back two hours: see docs/kubernetes.md. Deleted Secrets stay on the disk for up to three,
+    # and this is no protection against a lost disk. These are variables, because etcd would refuse unknown flags.
+    extraEnvs:
+      - name: ETCD_RUSD_BACKUP_TO
+        value: file:///var/lib/etcd/undo
+      - name: ETCD_RUSD_BACKUP_LOCAL_BYTES
+        value: 2GiB
+      - name: ETCD_RUSD_BACKUP_PLAINTEXT
+        value: "true"
+      - name: ETCD_RUSD_BACKUP_RETENTION
+        value: 2h
+      - name: ETCD_RUSD_BACKUP_BASE_INTERVAL
+        value: 1h

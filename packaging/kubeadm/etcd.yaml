@@ -1,5 +1,5 @@
 # /etc/kubernetes/manifests/etcd.yaml as kubeadm 1.37 writes it for the node `node` at 10.0.0.1.
-# Only the image name differs.
+# Only the image name and the variables differ.
 apiVersion: v1
 kind: Pod
 metadata:
@@ -33,6 +33,17 @@ spec:
         - --snapshot-count=10000
         - --trusted-ca-file=/etc/kubernetes/pki/etcd/ca.crt
         - --watch-progress-notify-interval=5s
+      env:
+        - name: ETCD_RUSD_BACKUP_TO
+          value: file:///var/lib/etcd/undo
+        - name: ETCD_RUSD_BACKUP_LOCAL_BYTES
+          value: 2GiB
+        - name: ETCD_RUSD_BACKUP_PLAINTEXT
+          value: "true"
+        - name: ETCD_RUSD_BACKUP_RETENTION
+          value: 2h
+        - name: ETCD_RUSD_BACKUP_BASE_INTERVAL
+          value: 1h
       image: localhost/rusd/etcd:0.0.0
       imagePullPolicy: IfNotPresent
       livenessProbe:

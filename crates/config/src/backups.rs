@@ -15,11 +15,12 @@ const DEFAULT_INTERVAL: Duration = Duration::from_secs(60 * 60);
 const DEFAULT_CONTINUOUS_INTERVAL: Duration = Duration::from_secs(24 * 60 * 60);
 
 /// The flags that only `--rusd-backup-to` gives a meaning.
-const UPLOAD_FLAGS: [&str; 4] = [
+const UPLOAD_FLAGS: [&str; 5] = [
     "rusd-backup-retention",
     "rusd-backup-base-interval",
     "rusd-backup-verify-interval",
     "rusd-backup-hold-bytes",
+    "rusd-backup-local-bytes",
 ];
 
 /// The `--rusd-backup-*` flags.
@@ -63,6 +64,9 @@ impl ContinuousConfig {
         let access = StoreAccess::of_member(StoreUrl::parse(url)?, flags);
         if access.key_file.is_none() && !access.plaintext {
             return Err(ConfigError::BackupKey);
+        }
+        if flags.uint("rusd-backup-local-bytes") > 0 && access.url.scheme != "file" {
+            return Err(ConfigError::BackupNotLocal);
         }
         let interval = |flag: &str| match flags.duration(flag) {
             Duration::ZERO => DEFAULT_CONTINUOUS_INTERVAL,

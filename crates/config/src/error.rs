@@ -180,6 +180,8 @@ pub enum ConfigError {
     BackupKey,
     #[error("--{0} has no effect without --rusd-backup-to")]
     BackupToMissing(&'static str),
+    #[error("--rusd-backup-local-bytes needs a file:// URL in --rusd-backup-to")]
+    BackupNotLocal,
     #[error("--{0} has no effect without --rusd-audit-log")]
     AuditLogMissing(&'static str),
     #[error("--rusd-audit-rotation: {0}")]

@@ -92,7 +92,7 @@ pub fn kind(name: &str) -> Option<FlagKind> {
 /// Whether the flag is one of rusd's own sizes, which take a unit: `512MiB`. etcd's take only a
 /// number, so that a configuration stays valid for etcd.
 pub(crate) fn is_size(name: &str) -> bool {
-    matches!(name, "rusd-memory-budget" | "rusd-backup-hold-bytes")
+    matches!(name, "rusd-memory-budget" | "rusd-backup-hold-bytes" | "rusd-backup-local-bytes")
 }
 
 /// All legacy flags.

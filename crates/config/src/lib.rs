@@ -211,6 +211,8 @@ pub struct Config {
     pub bcrypt_cost: u64,
     /// Scheduled backups.
     pub backups: BackupConfig,
+    /// `--rusd-backup-local-bytes`; `None` if the members share their continuous backup.
+    pub local_backup_bytes: Option<u64>,
     /// `--rusd-canary`: whether this member is a learner of an etcd cluster.
     pub canary: bool,
     /// `--rusd-take-over`: whether to wait for an etcd running on the data directory to exit.
@@ -374,6 +376,7 @@ impl Config {
             )),
             bcrypt_cost: flags.uint("bcrypt-cost"),
             backups: BackupConfig::new(flags)?,
+            local_backup_bytes: Some(flags.uint("rusd-backup-local-bytes")).filter(|it| *it > 0),
             canary: canary(flags)?,
             take_over: flags.boolean("rusd-take-over"),
             take_over_user: flags

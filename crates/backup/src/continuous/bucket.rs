@@ -4,7 +4,7 @@
 use super::connect::UploadMethod;
 use super::envelope::ObjectSource;
 use super::retry::Retries;
-use super::{ArchiveError, Traffic, connect};
+use super::{ArchiveError, LocalLimit, Traffic, connect};
 use bytes::Bytes;
 use futures::stream::{self, BoxStream, StreamExt, TryStreamExt};
 use object_store::path::Path;
@@ -42,6 +42,7 @@ pub struct Bucket {
     root: Path,
     /// The root of a `file://` URL.
     directory: Option<std::path::PathBuf>,
+    pub limit: Option<LocalLimit>,
     /// `None` only while it is dropped.
     runtime: Option<Runtime>,
     pub traffic: Arc<Traffic>,
@@ -68,6 +69,7 @@ impl Bucket {
             retries: Retries::Reported,
             root,
             directory,
+            limit: None,
             runtime,
             traffic,
             cancel,
@@ -76,6 +78,12 @@ impl Bucket {
 
     pub fn path(&self, name: &str) -> Path {
         self.root.parts().chain(Path::from(name).parts()).collect()
+    }
+
+    /// Fails unless `bytes` more of an object may be written.
+    pub fn make_room(&self, name: &str, bytes: usize) -> Result<(), ArchiveError> {
+        let local = self.limit.zip(self.directory.as_ref());
+        local.map_or(Ok(()), |(limit, root)| limit.make_room(root, name, bytes as u64))
     }
 
     pub fn block_on<T>(&self, work: impl Future<Output = T>) -> T {

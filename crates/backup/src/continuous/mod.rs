@@ -23,6 +23,7 @@ pub mod history;
 mod http;
 mod key_table;
 mod keyring;
+mod local;
 pub mod names;
 pub mod outline;
 mod readahead;
@@ -44,6 +45,7 @@ pub mod verify;
 
 pub use error::{ArchiveError, TargetError};
 pub use keyring::generate_key;
+pub use local::LocalLimit;
 pub use traffic::Traffic;
 
 use bucket::Bucket;
@@ -90,6 +92,12 @@ impl Archive {
     /// error and tries again. Downloads and the parts of large uploads still retry for minutes.
     pub fn fail_fast(&mut self) {
         self.bucket.retries = retry::Retries::Brief;
+    }
+
+    /// Makes a `file://` directory this member's own: it is created if necessary, and bounded.
+    pub fn make_local(&mut self, limit: LocalLimit) {
+        Self::create_directory(&self.access);
+        self.bucket.limit = Some(limit);
     }
 
     /// Checks what a member can check before it starts: its keys and credentials.

@@ -84,6 +84,7 @@ impl Upload<'_> {
                 bucket.unless_stored(&path, self.bytes, parts.complete().await).await
             })?;
         } else {
+            bucket.make_room(&self.name, self.buffer.len())?;
             let payload = PutPayload::from(std::mem::take(&mut self.buffer));
             let put = bucket.negotiate(async |(store, mode)| {
                 let result = store.put_opts(&path, payload.clone(), mode.clone().into()).await;
@@ -98,6 +99,7 @@ impl Upload<'_> {
 
     fn send_part(&mut self) -> Result<(), ArchiveError> {
         let bucket = self.bucket;
+        bucket.make_room(&self.name, self.buffer.len())?;
         let part = PutPayload::from(std::mem::take(&mut self.buffer));
         if let Some(parts) = &mut self.parts {
             let put = async { parts.put_part(part).await };

@@ -376,6 +376,14 @@ pub const RUSD_ONLY: &[Flag] = &[
          unreachable. Beyond that the continuous backup gets a gap.",
     ),
     flag(
+        "rusd-backup-local-bytes",
+        Uint,
+        "0",
+        Implemented,
+        "Makes the file:// directory of --rusd-backup-to this member's own, and limits it to this \
+         size, such as 2GiB. The oldest changes give way. 0 means that all members share it.",
+    ),
+    flag(
         "rusd-canary",
         Bool,
         "false",

@@ -87,7 +87,7 @@ impl Bases<'_> {
     async fn maintain(&mut self) -> Result<Option<Object>, StepError> {
         let uploader = self.uploader;
         let status = &uploader.server.continuous;
-        let session = Session::open(uploader.config, status).await?;
+        let session = Session::open(uploader.config, uploader.server).await?;
         if let (timeline, Some(tip)) = uploader.tip().await {
             let (catalog, base) =
                 session.run(move |archive, _| list(archive, timeline, tip)).await?;
@@ -149,10 +149,12 @@ impl Bases<'_> {
     async fn is_due(&self, base: &Object) -> bool {
         let config = self.uploader.config;
         let progress = self.uploader.server.continuous.progress();
+        // A local backup deletes a base with its segments, which must not be most of it.
+        let local_share = self.uploader.server.config.local_backup_bytes.unwrap_or(u64::MAX) / 4;
         let access = config.access.clone();
         let key = tokio::task::spawn_blocking(move || key_id(&access).ok());
         Duration::from_millis(now_ms().abs_diff(base.cut.time_ms)) >= config.base_interval
-            || progress.segment_bytes > progress.base_bytes.max(MIN_SEGMENTS_BYTES)
+            || progress.segment_bytes > progress.base_bytes.max(MIN_SEGMENTS_BYTES).min(local_share)
             || self.is_repair_due()
             || key.await.ok().flatten().is_some_and(|key| base.kind != Kind::Base(key))
     }

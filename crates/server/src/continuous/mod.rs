@@ -13,6 +13,8 @@
 //! | `window.rs` | the leader | checks the older chain, and applies retention |
 //! | `verifier.rs` | all members | polls the leader's progress, and verifies when it asks |
 //!
+//! With `--rusd-backup-local-bytes`, each member does all of this for its own directory.
+//!
 //! Nothing here is in the Raft log, and no write ever waits for it.
 
 mod bases;
@@ -54,10 +56,14 @@ async fn run_tasks(server: &Arc<Server>) {
     );
 }
 
-/// Uploads whenever this member is the leader.
+/// Uploads whenever this member is the leader, or for a local backup, has one.
 async fn lead(server: &Arc<Server>, config: &ContinuousConfig) {
     loop {
-        server.consensus.wait_until_leader().await;
+        if server.config.local_backup_bytes.is_none() {
+            server.consensus.wait_until_leader().await;
+        } else if server.consensus.watch_leader().wait_for(|leader| *leader != 0).await.is_err() {
+            return;
+        }
         let leadership = server.consensus.believed_leadership();
         let deposed = async {
             while server.consensus.believed_leadership() == leadership {
@@ -79,7 +85,7 @@ async fn lead(server: &Arc<Server>, config: &ContinuousConfig) {
 /// uploaded after the next start.
 pub async fn flush(server: &Server) {
     let (status, me) = (&server.continuous, server.identity.member_id);
-    if server.config.backups.continuous.is_none() || server.consensus.believed_leader() != me {
+    if server.config.backups.continuous.is_none() || status::uploader_id(server) != me {
         return;
     }
     let last = server.state.with_feed(|feed| feed.head().position.index);

@@ -8,6 +8,7 @@ use super::history::judge;
 use super::status::{Session, StepError};
 use super::uploader::{Backoff, Chain, Uploader, confirm_leadership};
 use crate::Server;
+use crate::requests::principal::Principal;
 use rusd_backup::continuous::names::{Object, Timeline};
 use rusd_backup::continuous::{Archive, ArchiveError};
 use rusd_config::ContinuousConfig;
@@ -46,15 +47,17 @@ async fn find(
     term: u64,
 ) -> Result<Chain, StepError> {
     // An empty command gives this term its fingerprint.
-    server
-        .propose
-        .submit_in_term(Command::LeaseCheckpoint(LeaseCheckpoint::default()), term)
-        .await?;
+    let empty = Command::LeaseCheckpoint(LeaseCheckpoint::default());
+    if server.config.local_backup_bytes.is_some() {
+        server.propose.submit(empty, &Principal::member()).await?;
+    } else {
+        server.propose.submit_in_term(empty, term).await?;
+    }
     let identity = [server.identity.cluster_id, server.state.origin().number()];
     let lineage = crc32c::crc32c(identity.map(u64::to_be_bytes).as_flattened());
     let heard = server.continuous.progress();
     let applied = server.state.with_feed(|feed| feed.head().position.index);
-    let session = Session::open(config, &server.continuous).await?;
+    let session = Session::open(config, server).await?;
     let found = session.run(move |archive, _| candidates(archive, lineage, heard, applied)).await?;
     // Afterwards this member has applied whatever its own cluster may have uploaded.
     confirm_leadership(server, term).await?;

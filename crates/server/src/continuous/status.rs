@@ -5,7 +5,7 @@ use super::times::Times;
 use crate::Error;
 use parking_lot::Mutex;
 use rusd_backup::continuous::time::now_ms;
-use rusd_backup::continuous::{Archive, ArchiveError, Traffic};
+use rusd_backup::continuous::{Archive, ArchiveError, LocalLimit, Traffic};
 use rusd_config::ContinuousConfig;
 use rusd_network::pb::{BackupProgress, BackupReport};
 use rusd_storage::measure::Counter;
@@ -151,6 +151,14 @@ impl ContinuousBackup {
     }
 }
 
+/// The member that uploads this member's backup, or 0. With a local one, each is its own.
+pub(super) fn uploader_id(server: &crate::Server) -> u64 {
+    match server.consensus.believed_leader() {
+        1.. if server.config.local_backup_bytes.is_some() => server.identity.member_id,
+        leader => leader,
+    }
+}
+
 /// Whether a verification has found damage, and no base has been uploaded since.
 pub(super) fn is_damaged(progress: &BackupProgress) -> bool {
     progress.verify_failed_ms > progress.verified_ms
@@ -184,28 +192,37 @@ impl Session {
     /// uploads fail within a second.
     pub async fn open(
         config: &ContinuousConfig,
-        status: &ContinuousBackup,
+        server: &crate::Server,
     ) -> Result<Self, ArchiveError> {
-        Self::open_with(config, status, Archive::fail_fast).await
+        Self::open_with(config, server, Archive::fail_fast).await
     }
 
     /// Like [`Self::open`], for work that is costly to repeat: each request is retried for minutes.
     pub async fn open_retrying(
         config: &ContinuousConfig,
-        status: &ContinuousBackup,
+        server: &crate::Server,
     ) -> Result<Self, ArchiveError> {
-        Self::open_with(config, status, |_| {}).await
+        Self::open_with(config, server, |_| {}).await
     }
 
     async fn open_with(
         config: &ContinuousConfig,
-        status: &ContinuousBackup,
+        server: &crate::Server,
         configure: fn(&mut Archive),
     ) -> Result<Self, ArchiveError> {
-        let (access, traffic) = (config.access.clone(), status.traffic.clone());
+        let (access, traffic) = (config.access.clone(), server.continuous.traffic.clone());
+        let retention = config.retention;
+        let limit = server.config.local_backup_bytes.map(|bytes| LocalLimit { bytes, retention });
         let cancel = CancellationToken::new();
         let (token, guard) = (cancel.clone(), cancel.clone().drop_guard());
-        let mut archive = blocking(move || Archive::open(&access, traffic, token)).await?;
+        let open = move || {
+            let mut archive = Archive::open(&access, traffic, token)?;
+            if let Some(limit) = limit {
+                archive.make_local(limit);
+            }
+            Ok(archive)
+        };
+        let mut archive = blocking(open).await?;
         archive.reads_in_flight = READS_IN_FLIGHT;
         configure(&mut archive);
         Ok(Self { archive: Arc::new(archive), cancel, _guard: guard })

@@ -102,7 +102,7 @@ async fn upload(
     if crate::repair::may_be_wrong(server) {
         return Err(StepError::Corrupt);
     }
-    let session = Session::open(config, &server.continuous).await?;
+    let session = Session::open(config, server).await?;
     server.read.linearizable().await?;
     let position = Position { index: asked.index, fingerprint: asked.fingerprint };
     let tip = Cut { position, revision: asked.revision, time_ms: asked.cut_ms, term_start: 0 };

@@ -287,7 +287,7 @@ impl<'a> Uploader<'a> {
     async fn session(&self, chain: &mut Chain) -> Result<Session, ArchiveError> {
         match chain.session.take() {
             Some(session) => Ok(session),
-            None => Session::open(self.config, &self.server.continuous).await,
+            None => Session::open(self.config, self.server).await,
         }
     }
 

@@ -6,7 +6,7 @@
 //! Only damage fails a verification. If a member can't finish one, because of its credentials, its
 //! disk or a throttled store, the leader asks another.
 
-use super::status::{Session, StepError, TICK, VERIFY_RETRY_DELAY};
+use super::status::{Session, StepError, TICK, VERIFY_RETRY_DELAY, uploader_id};
 use crate::Server;
 use parking_lot::Mutex;
 use rusd_backup::continuous::TargetError;
@@ -41,7 +41,8 @@ impl super::status::ContinuousBackup {
     pub fn serve(&self, server: &Server, report: BackupReport) -> BackupProgress {
         let me = server.identity.member_id;
         let config = server.config.backups.continuous.as_ref();
-        let Some(config) = config.filter(|_| server.consensus.believed_leader() == me) else {
+        let is_its_backup = server.config.local_backup_bytes.is_none() || report.member_id == me;
+        let Some(config) = config.filter(|_| is_its_backup && uploader_id(server) == me) else {
             return BackupProgress::default();
         };
         let may_verify = server.consensus.leader_since().elapsed() > FOLLOWER_WAIT
@@ -100,7 +101,7 @@ pub async fn run(
                 heard = Instant::now();
                 compare_at = heard + POLL_INTERVAL;
             }
-            if server.consensus.believed_leader() != me {
+            if uploader_id(server) != me {
                 let mut known = server.continuous.progress.lock();
                 *known = if progress.timeline == 0 { *known } else { progress };
                 known.is_failing |= progress.is_failing || heard.elapsed() > SILENCE_TIMEOUT;
@@ -157,7 +158,7 @@ fn is_damage(error: &ArchiveError, asked: &BackupProgress) -> bool {
 
 /// Returns the default if there is no leader, or it does not respond.
 async fn poll(server: &Server, report: BackupReport) -> BackupProgress {
-    let leader = server.consensus.believed_leader();
+    let leader = uploader_id(server);
     if leader == 0 || leader == report.member_id {
         return server.continuous.serve(server, report);
     }
@@ -172,7 +173,7 @@ async fn verify(
     config: &ContinuousConfig,
     asked: BackupProgress,
 ) -> Result<(), StepError> {
-    let session = Session::open(config, &server.continuous).await?;
+    let session = Session::open(config, server).await?;
     // A follower that is catching up might be before the first base.
     server.read.linearizable().await?;
     let state = server.consensus.pinned_state().await?;
@@ -186,7 +187,7 @@ async fn verify(
     tokio::time::timeout(UPLOAD_TIMEOUT, uploaded).await.map_err(|_| StepError::Behind)?;
     // A member that can't reach the store fails here at once, and another is asked.
     let all = session.run(move |archive, _| archive.bases(Timeline(asked.timeline))).await?;
-    let session = Session::open_retrying(config, &server.continuous).await?;
+    let session = Session::open_retrying(config, server).await?;
     let check = move |archive: &Archive, _: &dyn Fn() -> bool| {
         let older = all.bases.iter().filter(|base| base.cut.position.index <= live.point.index);
         let verified = older.clone().rfind(|base| all.verified_ms(base).is_some());

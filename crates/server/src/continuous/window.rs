@@ -56,7 +56,7 @@ impl WindowCheck {
             return Ok(());
         }
         self.seen.clear();
-        let session = Session::open_retrying(uploader.config, status).await?;
+        let session = Session::open_retrying(uploader.config, uploader.server).await?;
         let retention = uploader.config.retention;
         let listing = session.run(move |archive, _| {
             let outline = archive.outline(&catalog)?;
@@ -78,7 +78,12 @@ impl WindowCheck {
             && (!chain.contains(&0) && bases().any(|base| base < start)
                 || catalog.lost_bases().iter().any(|(_, base)| *base < start));
         let has_moved = move_start(&mut status.progress.lock(), start);
-        if (has_moved || has_leftovers) && expiry.is_none_or(|expiry| expiry.kept < start) {
+        // A local backup also deletes to stay within its size.
+        let is_shared = uploader.server.config.local_backup_bytes.is_none();
+        if is_shared
+            && (has_moved || has_leftovers)
+            && expiry.is_none_or(|expiry| expiry.kept < start)
+        {
             status.gaps.inc();
             tracing::error!(
                 before_revision = start.revision,
