@@ -446,6 +446,7 @@ pub async fn start_consensus(
         continuous: Default::default(),
         certificates: secured.certificates(),
         revision_times: Default::default(),
+        drain_requested: Default::default(),
         verdict,
         peer_status: PeerStatusCache::new(rusd_frontend::metrics::render_for_checks),
     });

@@ -26,10 +26,13 @@ use rusd_client::pb::Member;
 use rusd_config::{Config, Flags};
 use rusd_identity as identity;
 use rusd_identity::bootstrap::member_dir;
+use rusd_identity::remote;
 use rusd_ops::admin::{Admin, AdminError};
 use rusd_storage::LogPosition;
 use rusd_storage::command::ApplyResult;
 use rusd_storage::{engine, raft};
+use rusd_transport::Dialer;
+use rusd_transport::tls::{Connector, Settings};
 use std::collections::BTreeSet;
 use std::fs;
 use std::io::ErrorKind;
@@ -39,6 +42,7 @@ use std::path::Path;
 use std::process::ExitCode;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
+use tokio::runtime::Handle;
 use tokio::signal::unix::{SignalKind, signal};
 
 /// How long to retry a membership change, which the cluster rejects right after another one. After
@@ -64,6 +68,8 @@ const REPLACES_VARIABLE: &str = "RUSD_JOIN_REPLACES";
 const BOOTSTRAPPED_VARIABLE: &str = "RUSD_FOUNDED";
 /// The client URLs of all members. The chart sets it.
 const ENDPOINTS_VARIABLE: &str = "RUSD_JOIN_ENDPOINTS";
+/// For how many seconds `keep` lets members be unready before it removes them.
+const DRAIN_VARIABLE: &str = "RUSD_KEEP_DRAIN_SECONDS";
 /// The URL of a continuous backup and a `--to-point` in it, from which a new cluster starts.
 const RESTORE_URL_VARIABLE: &str = "RUSD_JOIN_RESTORE_URL";
 const RESTORE_POINT_VARIABLE: &str = "RUSD_JOIN_RESTORE_POINT";
@@ -157,6 +163,7 @@ pub fn keep(matches: &ArgMatches) -> ExitCode {
 /// The caller terminates pods on success, so none of them may still be a voter.
 fn keep_only(names: &BTreeSet<String>) -> Result<(), String> {
     let members = members_with_retry()?;
+    drain(&leaving(&members, names)?)?;
     for member in leaving(&members, names)? {
         retry_until(
             || cluster().member_remove(member.id),
@@ -172,6 +179,19 @@ fn keep_only(names: &BTreeSet<String>) -> Result<(), String> {
     } else {
         Err(format!("{} rejoined in the meantime", left.join(", ")))
     }
+}
+
+/// A removed member stops at once, so it must have left the Service by then.
+fn drain(members: &[&Member]) -> Result<(), String> {
+    let Ok(seconds) = std::env::var(DRAIN_VARIABLE) else { return Ok(()) };
+    let seconds = seconds.parse().map_err(|error| format!("invalid {DRAIN_VARIABLE}: {error}"))?;
+    let urls = members.iter().filter_map(|member| member.client_ur_ls.first());
+    // One that does not respond is not ready anyway.
+    let agrees = |url: &&String| cluster().with("ETCDCTL_ENDPOINTS", url).request_drain().is_ok();
+    if urls.filter(agrees).count() > 0 {
+        std::thread::sleep(Duration::from_secs(seconds));
+    }
+    Ok(())
 }
 
 /// Returns the name of a member's pod. An unstarted member has no name yet, but still counts as a
@@ -332,7 +352,7 @@ fn ensure_membership(config: &Config, flags: &[String]) -> Result<(), String> {
     let former = members.iter().find(|member| is_own(member));
     // Already added, but never started.
     if former.is_some_and(|former| former.client_ur_ls.is_empty()) {
-        return Ok(());
+        return wait_for_a_peer(config, &members, true);
     }
     // It would fail to start, yet count as a member.
     if !config.initial_cluster.is_empty()
@@ -376,9 +396,49 @@ fn ensure_membership(config: &Config, flags: &[String]) -> Result<(), String> {
         retry_until(|| cluster().member_remove(former.id), is_removed)
             .map_err(|error| format!("failed to remove member {id}: {error}"))?;
     }
+    wait_for_a_peer(config, &members, false)?;
     let add = || cluster().member_add(&config.advertise_peer_urls);
     retry_until(add, |members| members.iter().any(is_own))
-        .map_err(|error| format!("failed to add {name}: {error}"))
+        .map_err(|error| format!("failed to add {name}: {error}"))?;
+    wait_for_a_peer(config, &members, true)
+}
+
+/// Waits until a peer responds, and if this member `is_added`, lists it. Without that response it
+/// would start as the founder of another cluster. Peers reject a pod until DNS has its name.
+fn wait_for_a_peer(config: &Config, members: &[Member], is_added: bool) -> Result<(), String> {
+    let own = &config.advertise_peer_urls;
+    let urls = members.iter().flat_map(|member| member.peer_ur_ls.clone());
+    let urls = Vec::from_iter(urls.filter(|url| !own.contains(url)));
+    let settings = Settings { check_addresses: false, ..config.security.peers.settings.clone() };
+    // The member generates such certificates when it starts, and reports unusable ones.
+    let connector = Connector::new(&settings).ok();
+    let Some(connector) = connector.filter(|_| config.security.peers.generated.is_none()) else {
+        return Ok(());
+    };
+    let dialer = Dialer::new(Arc::new(connector)).from_address(config.peer_local_address);
+    let is_reserved = |member: &remote::RemoteMember| {
+        member.client_urls.is_empty() && member.peer_urls.iter().any(|url| own.contains(url))
+    };
+    let mut deadline = Instant::now() + RETRY_TIMEOUT;
+    let mut is_reported = false;
+    while Instant::now() < deadline {
+        let responses = Handle::current().block_on(remote::all(&dialer, &urls, CONNECT_TIMEOUT));
+        if responses.is_empty() {
+            deadline = Instant::now() + RETRY_TIMEOUT;
+            if !std::mem::replace(&mut is_reported, true) {
+                super::print_stderr(&format!(
+                    "rusd join: {} waits for a peer to accept it, which needs its name in DNS \
+                     ({})\n",
+                    config.name,
+                    urls.join(",")
+                ));
+            }
+        } else if !is_added || responses.iter().any(|peer| peer.members.iter().any(is_reserved)) {
+            return Ok(());
+        }
+        std::thread::sleep(RETRY_DELAY);
+    }
+    Err(format!("{} was added, but its peers do not list it", config.name))
 }
 
 /// Prepares an initial member: empty, or with a point of a continuous backup. If that can't be

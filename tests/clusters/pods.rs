@@ -2,7 +2,7 @@
 
 use rusd_testkit::cluster::Cluster;
 use rusd_testkit::process::run;
-use rusd_testkit::{TEST_TIMEOUT, rusd};
+use rusd_testkit::{TEST_TIMEOUT, eventually, ports, rusd};
 use std::process::Command;
 
 #[tokio::test]
@@ -34,10 +34,44 @@ async fn a_pod_without_data_is_replaced_and_a_surplus_one_removed() {
     assert_eq!(new.cluster_id, old.cluster_id);
     assert_ne!(new.member_id, old.member_id);
 
+    // Before its removal, a member is unready and still serves.
+    let mut draining = tokio::process::Command::new(rusd());
+    draining.args(["keep", "m0", "m1"]).envs(environment.clone()).kill_on_drop(true);
+    let draining = draining.env("RUSD_KEEP_DRAIN_SECONDS", "600").spawn().expect("it starts");
+    eventually("an unready member", || async {
+        let mut probe = Command::new("curl");
+        probe.args(["-s", "--noproxy", "*", &format!("{}/readyz", cluster.endpoints()[2])]);
+        run(probe, TEST_TIMEOUT).stdout.contains("about to be removed").then_some(())
+    })
+    .await;
+    eventually("a put", || async { cluster.client(2).put("key", "value").await.ok() }).await;
+    drop(draining);
+
     for expected in ["removed m2\n", ""] {
         let mut keep = Command::new(rusd());
         keep.args(["keep", "m0", "m1"]).envs(environment.clone());
         let ended = run(keep, TEST_TIMEOUT);
         assert_eq!((ended.code, &ended.stdout[..], &ended.stderr[..]), (Some(0), expected, ""));
     }
+}
+
+#[tokio::test]
+async fn a_new_pod_waits_until_a_peer_accepts_it() {
+    let elsewhere = format!("--listen-peer-urls=http://127.0.0.1:{}", ports::free());
+    let mut cluster = Cluster::running(1, &[&elsewhere]).await;
+    let endpoint = cluster.members[0].client_url();
+    let new = cluster.add(&[]);
+    cluster.initial_cluster = cluster.peers();
+    let pod = &mut cluster.members[new];
+    pod.prefix = ["sh", "-c", r#"exec "$0" join "$@""#].map(String::from).to_vec();
+    pod.environment.push(("RUSD_JOIN_ENDPOINTS".into(), endpoint));
+    cluster.start(new);
+    eventually("the wait", || async {
+        cluster.log(new).contains("waits for a peer").then_some(())
+    })
+    .await;
+    cluster.terminate(0).await;
+    cluster.members[0].flags.retain(|flag| *flag != elsewhere);
+    cluster.start(0);
+    cluster.wait_all().await;
 }

@@ -215,6 +215,19 @@ impl ClientInner {
         Ok(decode(self.call_encoded(method, encode(&request), deadline).await?)?)
     }
 
+    /// Asks a rusd member to fail `/readyz` for a minute, while it goes on serving. Other servers
+    /// see only a status request. It is sent once.
+    pub async fn request_drain(&self, deadline: Deadline) -> Result<(), RpcError> {
+        let calling = async {
+            let connection = self.balancer.connection().await?;
+            let mut request = self.prepare(Request::new(Bytes::new()), false);
+            request.metadata_mut().insert("rusd-drain", "true".parse().expect("it is ASCII"));
+            Some(send(self.grpc(&connection), method::STATUS, request).await)
+        };
+        let sent = with_deadline(deadline, calling).await.ok().flatten();
+        Ok(sent.ok_or_else(|| self.timed_out())?.map(drop)?)
+    }
+
     fn call_encoded(
         &self,
         method: Method,

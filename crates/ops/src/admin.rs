@@ -115,6 +115,11 @@ impl Admin {
         })
     }
 
+    /// Asks the member at the endpoint to report that it is not ready.
+    pub fn request_drain(&self) -> Result<(), AdminError> {
+        self.request(async |client, deadline| client.request_drain(deadline).await)
+    }
+
     /// Adds a member unless it is one, with the checks and retries of `rusd add`.
     pub fn add(&self, name: &str, peer_urls: &str) -> Result<(), AdminError> {
         block_on(members::add_quietly(self.invocation(), name, peer_urls))

@@ -70,6 +70,8 @@ pub struct Server {
     pub certificates: background::certificates::Certificates,
     /// Maps times to revisions.
     pub revision_times: background::revision_times::RevisionTimes,
+    /// When `rusd keep` last announced this member's removal.
+    pub drain_requested: parking_lot::Mutex<Option<std::time::Instant>>,
     /// Cached status of the other members.
     pub peer_status: overview::PeerStatusCache,
     /// Set on a canary.

@@ -47,6 +47,9 @@ spec:
                 name: {{ $name }}
                 optional: true
           env:
+            # Three failed readiness probes, and time for the Service to follow.
+            - name: RUSD_KEEP_DRAIN_SECONDS
+              value: "12"
             {{- include "rusd.environment" . | nindent 12 }}
           resources:
             {{- toYaml (.Values.job).resources | nindent 12 }}

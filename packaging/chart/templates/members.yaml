@@ -132,6 +132,13 @@ spec:
               containerPort: 2380
             - name: metrics
               containerPort: 2381
+          {{- if semverCompare ">=1.30.0-0" .Capabilities.KubeVersion.Version }}
+          # The Service learns of a deletion at the same time as the kubelet, and needs a moment.
+          lifecycle:
+            preStop:
+              sleep:
+                seconds: 5
+          {{- end }}
           # A healthy member may take long to start: it may wait for its peers or load a large
           # database.
           startupProbe:

@@ -55,8 +55,15 @@ impl Maintenance for Api {
         &self,
         request: Request<pb::StatusRequest>,
     ) -> Result<Response<pb::StatusResponse>, Status> {
-        self.access.require_authenticated(&unpack(request).0).await?;
         let server = &self.server;
+        let drains = server.config.is_orchestrated && request.metadata().contains_key("rusd-drain");
+        let (user, _) = unpack(request);
+        self.access.require_authenticated(&user).await?;
+        if drains {
+            self.access.require_root(&user).await?;
+            tracing::info!("this member is about to be removed, and reports that it is not ready");
+            *server.drain_requested.lock() = Some(std::time::Instant::now());
+        }
         let (raft, alarms) = (server.consensus.status(), server.state.alarms());
         let size = |bytes| i64::try_from(bytes).unwrap_or(i64::MAX);
         let (mut errors, target_version) =

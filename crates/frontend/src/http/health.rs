@@ -18,6 +18,9 @@ use std::future::Future;
 use std::sync::Arc;
 use std::time::Duration;
 
+/// A member whose announced removal has not happened by then is ready again.
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(60);
+
 /// What the health checks need from a member.
 pub trait HealthTarget: Send + Sync + 'static {
     /// Returns the types of the active alarms.
@@ -26,6 +29,10 @@ pub trait HealthTarget: Send + Sync + 'static {
     fn has_leader(&self) -> bool;
     /// Whether the member is a learner.
     fn is_learner(&self) -> bool;
+    /// Whether load balancers should stop using it.
+    fn is_draining(&self) -> bool {
+        false
+    }
     /// Why a write would not commit although there is a leader.
     fn stall(&self) -> Option<Stall> {
         None
@@ -43,6 +50,9 @@ pub trait HealthTarget: Send + Sync + 'static {
 }
 
 impl HealthTarget for Server {
+    fn is_draining(&self) -> bool {
+        self.drain_requested.lock().is_some_and(|at| at.elapsed() < DRAIN_TIMEOUT)
+    }
     fn alarms(&self) -> Vec<i32> {
         self.state.alarms().into_iter().map(|alarm| alarm.r#type).collect()
     }
@@ -277,6 +287,7 @@ impl<M: HealthTarget> HealthChecker<M> {
             Check::NonLearner if self.member.is_learner() => {
                 Err("not supported for learner".into())
             }
+            Check::NonLearner if self.member.is_draining() => Err("about to be removed".into()),
             Check::DataCorruption | Check::NonLearner => Ok(()),
             Check::SerializableRead => self.read(false).await,
             Check::LinearizableRead => self.read(true).await,
