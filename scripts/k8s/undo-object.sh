@@ -6,8 +6,7 @@
 . scripts/k8s/undo.sh
 
 undo_object_stage() {
-    # In a namespace that exists, a ReplicaSet's controller may replace pods before they are restored.
-    local prefix_flag="" derived_kinds=replicasets,controllerrevisions
+    local prefix_flag=""
     set_up_app 1 undo-object
     check "the other namespace keeps changing" start_churn
     check "a Deployment is deleted" k -n shop delete deployment web

@@ -3,15 +3,15 @@
 # apiserver. It needs GNU time and about 5 GB of disk. PODS and OBJECTS change the sizes.
 # shellcheck shell=bash disable=SC2034,SC2154 # The variables are k8s-test.sh's.
 
-shop_size() { tools/bin/etcdctl --endpoints="$(url 1)" get /registry/pods/shop/ --prefix --keys-only | grep -c .; }
+shop_size() { tools/bin/etcdctl --endpoints="$(url 1)" get /registry/replicasets/shop/ --prefix --keys-only | grep -c .; }
 fill_store() { # the other namespaces have 980 pods each, and sort before and after shop
     local others half=$(((${PODS:-150000} + 1959) / 1960))
     mapfile -t others < <(seq -f bank%g "$half" && seq -f team%g "$half")
     tools/bin/k8swalk fill "$(url 1)" 10 "${others[@]}" && tools/bin/k8swalk fill "$(url 1)" $((${OBJECTS:-10000} / 100)) shop
 }
 measure_undo() { # measure_undo history|snapshot|backup
-    local pods seconds kib from=()
-    pods=$(shop_size)
+    local sets seconds kib from=()
+    sets=$(shop_size)
     check "the namespace is deleted" tools/bin/k8swalk drop "$(url 1)" shop
     case $1 in
         snapshot)
@@ -24,7 +24,7 @@ measure_undo() { # measure_undo history|snapshot|backup
     check "it is restored from the $1" env time -f '%e %M' -o "$run/time" "$bin" undo --namespace=shop --yes --endpoints="$(urls)" "${from[@]}"
     read -r seconds kib < <(tail -n 1 "$run/time")
     check "in $seconds s and $((kib / 1024)) MiB" test "${seconds%.*}" -lt 60
-    check "with its $pods pods" is "$pods" shop_size
+    check "with its $sets ReplicaSets" is "$sets" shop_size
 }
 measure_sources() { # measure_sources SIZE SOURCE...
     local source

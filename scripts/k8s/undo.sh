@@ -3,27 +3,27 @@
 # shellcheck shell=bash disable=SC2034,SC2154 # The variables are k8s-test.sh's.
 
 app_kinds=configmaps,secrets,serviceaccounts,roles,rolebindings,services,ingresses,deployments,statefulsets,persistentvolumeclaims,widgets
-derived_kinds=replicasets,controllerrevisions,pods
+derived_kinds=replicasets,controllerrevisions
 
 # Blocks are named ANCHOR.N: the Nth ```sh block of that section.
 extract_page() {
     mkdir "$run/blocks" "$run/bin"
     ln -s "$(realpath "$bin")" "$run/bin/rusd" && ln -s "$(realpath "$kube/kubectl")" "$run/bin/kubectl" || return 1
     sed -E -e "s#/etc/kubernetes/pki/etcd#$run/pki#g; s#https://127.0.0.1:2379#$(url 1)#; s#^URL=.*#URL=file://$run/backup#" \
-        -e "s#^rusd undo --namespace#rusd undo $prefix_flag --namespace#" docs/kubernetes.md | awk -v out="$run/blocks" '
+        -e 's#^kubectl -n kube-system exec .* -- ##' -e "s#^rusd undo --namespace#rusd undo $prefix_flag --namespace#" docs/kubernetes.md | awk -v out="$run/blocks" '
         /^```/ { fenced = !fenced; file = /^```sh$/ ? out "/" anchor "." ++count : ""; next }
         file { print >file }
         !fenced && /^## / { anchor = tolower(substr($0, 4)); gsub(/ /, "-", anchor); count = 0 }'
 }
-documented() { # documented BLOCK: runs it after the block connect.1, and answers yes
-    cat "$run/blocks/connect.1" "$run/blocks/$1" >"$run/block.sh" || return 1
+documented() { # documented BLOCK: runs it after the block from-the-host.1, and answers yes
+    cat "$run/blocks/from-the-host.1" "$run/blocks/$1" >"$run/block.sh" || return 1
     (cd "$run" && env -i HOME="$run" PATH="$run/bin:$PATH" KUBECONFIG=kubeconfig bash -e block.sh <<<yes 2>&1) | tee "$run/$1.out"
 }
 all_blocks_run() {
     local block
     for block in "$run"/blocks/*; do
         block=${block##*/}
-        [ "$block" = connect.1 ] || grep -qF "documented $block" scripts/k8s/undo*.sh || { echo "not run: $block"; return 1; }
+        [ "$block" = from-the-host.1 ] || grep -qF "documented $block" scripts/k8s/undo*.sh || { echo "not run: $block"; return 1; }
     done
 }
 undo() { "$bin" undo --endpoints="$(urls)" ${prefix_flag:+"$prefix_flag"} "$@" </dev/null; }
@@ -106,7 +106,7 @@ app_survives() { # app_survives SECONDS
     check "the other namespace has lost no change" stop_churn
     eventually $(($1 + 5)) is_past "$until"
     check "$1 s later, all $(wc -l <"$run/inventory") objects are as they were" app_is_intact
-    check "the replica counts are right" is "3 1 4" replicas
+    check "the replica counts are right" eventually 60 is "3 1 4" replicas
     check "the namespace is active, and the claim has its volume" eventually 60 is "Active Bound Bound" phases
     check "the role is in force" k -n shop get secret password --as=system:serviceaccount:shop:clerk
     check "the other namespace is untouched" bank_is_untouched
@@ -123,8 +123,9 @@ undo_stage() {
 
     say "undo: from the history"
     delete_app
-    check "the list of deletions offers the command" refused "^  rusd undo --namespace=shop --to-revision=" documented find-a-deletion.1
-    check "one command restores it" documented undo-a-namespace.1
+    check "the list of deletions offers the command" documented find-the-accident.1
+    sed -i "s/--accident=[0-9]*/$(grep -A3 '^Namespace shop' "$run/find-the-accident.1.out" | grep -o -- '--accident=[0-9]*')/" "$run/blocks/undo-it.1"
+    check "one command restores it" documented undo-it.1
     check "and can be repeated" repeats
     app_survives 60
 

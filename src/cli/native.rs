@@ -19,9 +19,9 @@ pub fn commands() -> impl Iterator<Item = NativeCommand> {
         top::top(),
         ui::command(local_connection),
         limits::limit(),
-        undo::undo_with_snapshots(archive::open, records::open),
-        undo::history(archive::open),
-        undo::diff(archive::open),
+        undo::undo(archive::open, records::open, local_connection),
+        undo::history(archive::open, local_connection),
+        undo::diff(archive::open, local_connection),
         members::add(),
         members::replace(),
         super::to_etcd::command(),
@@ -87,7 +87,8 @@ fn argument(flag: &Flag) -> Arg {
         FlagKind::Int | FlagKind::Uint => "N",
         FlagKind::Duration => "DURATION",
         FlagKind::Text => "TEXT",
-        FlagKind::List => "URL,...",
+        FlagKind::List if flag.name == "endpoints" => "URL,...",
+        FlagKind::List => "TEXT,...",
     };
     argument.value_name(value_name).allow_hyphen_values(true)
 }

@@ -7,7 +7,7 @@ use rusd_backup::continuous::recover::Point;
 use rusd_backup::continuous::target::{Resolved, Target};
 use rusd_backup::keys::RetainedHistory;
 use rusd_ops::undo::{
-    ArchiveFailure, ArchiveTarget, BackupKey, RecordSink, RecordSource, RecordsLocation,
+    ArchiveFailure, ArchiveTarget, BackupKey, RecordSink, RecordSource, RecordSpan, RecordsLocation,
 };
 use rusd_storage::Record;
 
@@ -71,6 +71,24 @@ impl RecordSource for SnapshotRecords {
     fn revision_before(&self, revision: i64) -> Option<i64> {
         (revision > self.history.oldest).then(|| self.history.newest.min(revision - 1))
     }
+
+    fn span(&self, _: i64) -> Result<RecordSpan, ArchiveFailure> {
+        let RetainedHistory { oldest, newest, .. } = self.history;
+        Ok(RecordSpan { oldest, newest, times: Vec::new() })
+    }
+
+    fn changes(
+        &self,
+        after: i64,
+        last: i64,
+        sink: &mut dyn RecordSink,
+    ) -> Result<(), ArchiveFailure> {
+        Ok(self.history.scan(last, &mut |record| {
+            if record.revision.main > after {
+                offer(record, sink);
+            }
+        })?)
+    }
 }
 
 struct BackupRecords {
@@ -80,17 +98,23 @@ struct BackupRecords {
     revision: i64,
 }
 
+impl BackupRecords {
+    fn window(&self, revision: i64) -> Result<&Window, String> {
+        self.windows
+            .iter()
+            .rfind(|window| (window.start().revision..=window.end().revision).contains(&revision))
+            .ok_or_else(|| format!("the backup does not have revision {revision}"))
+    }
+}
+
 impl RecordSource for BackupRecords {
     fn revision(&self) -> i64 {
         self.revision
     }
 
     fn scan(&self, revision: i64, sink: &mut dyn RecordSink) -> Result<i64, ArchiveFailure> {
-        let Self { reader, windows, .. } = self;
-        let window = windows
-            .iter()
-            .rfind(|window| (window.start().revision..=window.end().revision).contains(&revision))
-            .ok_or_else(|| format!("the backup does not have revision {revision}"))?;
+        let reader = &self.reader;
+        let window = self.window(revision)?;
         let point = Point { revision, index: window.end().position.index };
         Ok(on_thread(|| {
             reader.with_intact_base(window, point, 1, |base| {
@@ -105,6 +129,34 @@ impl RecordSource for BackupRecords {
     fn revision_before(&self, revision: i64) -> Option<i64> {
         let earlier = self.windows.iter().filter(|window| window.start().revision < revision);
         earlier.map(|window| window.end().revision.min(revision - 1)).max()
+    }
+
+    fn span(&self, revision: i64) -> Result<RecordSpan, ArchiveFailure> {
+        let window = self.window(revision)?;
+        let cuts = window.bases.iter().take(1).chain(&window.segments).map(|object| object.cut);
+        Ok(RecordSpan {
+            oldest: window.start().revision,
+            newest: window.end().revision,
+            times: cuts.map(|cut| (cut.revision, cut.time_ms)).collect(),
+        })
+    }
+
+    fn changes(
+        &self,
+        after: i64,
+        last: i64,
+        sink: &mut dyn RecordSink,
+    ) -> Result<(), ArchiveFailure> {
+        let window = self.window(after)?;
+        Ok(on_thread(|| {
+            self.reader.archive.changes_after(window, after, &mut |(record, _)| {
+                let is_wanted = record.revision.main <= last;
+                if is_wanted {
+                    offer(record, sink);
+                }
+                is_wanted
+            })
+        })?)
     }
 }
 

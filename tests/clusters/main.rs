@@ -36,6 +36,7 @@ mod resumed;
 mod rust_client;
 mod top;
 mod undo;
+mod undo_accidents;
 mod undo_kubernetes;
 mod versions;
 mod voters;

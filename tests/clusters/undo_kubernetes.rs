@@ -12,25 +12,26 @@ use std::io::{BufRead, BufReader, Read, Write};
 use std::os::unix::fs::PermissionsExt;
 use std::process::{Child, Command, Stdio};
 
-const SHOP: &str = "namespaces/shop";
-const DEPLOYMENT: &str = "deployments/shop/web";
-const REPLICA_SET: &str = "replicasets/shop/web-1";
-const POD: &str = "pods/shop/web-1-a";
-const SECRET: &str = "secrets/shop/password";
-const SERVICE: &str = "services/specs/shop/web";
-const CLAIM: &str = "persistentvolumeclaims/shop/data";
-const WIDGET: &str = "example.com/widgets/shop/blue";
-const DEFINITION: &str = "apiextensions.k8s.io/customresourcedefinitions/widgets.example.com";
-const ENCRYPTED: &str = "k8s:enc:aescbc:v1:one:ciphertext";
+pub const SHOP: &str = "namespaces/shop";
+pub const DEPLOYMENT: &str = "deployments/shop/web";
+pub const REPLICA_SET: &str = "replicasets/shop/web-1";
+pub const POD: &str = "pods/shop/web-1-a";
+pub const SECRET: &str = "secrets/shop/password";
+pub const SERVICE: &str = "services/specs/shop/web";
+pub const CLAIM: &str = "persistentvolumeclaims/shop/data";
+pub const VOLUME: &str = "persistentvolumes/disk";
+pub const WIDGET: &str = "example.com/widgets/shop/blue";
+pub const DEFINITION: &str = "apiextensions.k8s.io/customresourcedefinitions/widgets.example.com";
+pub const ENCRYPTED: &str = "k8s:enc:aescbc:v1:one:ciphertext";
 
-struct Store {
-    cluster: Cluster,
+pub struct Store {
+    pub cluster: Cluster,
     client: Client,
     prefix: &'static str,
 }
 
 impl Store {
-    async fn start() -> Self {
+    pub async fn start() -> Self {
         Self::with_shop(Cluster::running(1, &["--max-txn-ops=2"]).await, "/registry/").await
     }
 
@@ -47,6 +48,7 @@ impl Store {
             (POD, "Pod", Some(REPLICA_SET), json!({})),
             (SECRET, "Secret", None, json!({})),
             (SERVICE, "Service", None, service_spec()),
+            (VOLUME, "PersistentVolume", None, json!({})),
             (CLAIM, "PersistentVolumeClaim", None, json!({"volumeName": "disk"})),
             (WIDGET, "Widget", None, json!({})),
         ] {
@@ -55,7 +57,7 @@ impl Store {
         store
     }
 
-    async fn create(&self, path: &str, kind: &str, owner: Option<&str>, spec: Value) {
+    pub async fn create(&self, path: &str, kind: &str, owner: Option<&str>, spec: Value) {
         let uid = format!("00000000-0000-4000-8000-{:012}", self.revision().await);
         let parts: Vec<&str> = path.rsplit('/').collect();
         let mut metadata = json!({"name": parts[0], "uid": uid});
@@ -81,27 +83,27 @@ impl Store {
         format!("{}{path}", self.prefix)
     }
 
-    async fn put(&self, path: &str, value: impl ToString) {
+    pub async fn put(&self, path: &str, value: impl ToString) {
         self.client.put(self.key(path), value.to_string()).await.expect("a put");
     }
 
     /// Null if it is absent, and a string if it is not JSON.
-    async fn get(&self, path: &str) -> Value {
+    pub async fn get(&self, path: &str) -> Value {
         self.client.get(self.key(path)).await.expect("a get").map_or(Value::Null, |bytes| {
             serde_json::from_slice(&bytes)
                 .unwrap_or_else(|_| String::from_utf8_lossy(&bytes).into())
         })
     }
 
-    async fn uid(&self, path: &str) -> Value {
+    pub async fn uid(&self, path: &str) -> Value {
         self.get(path).await["metadata"]["uid"].take()
     }
 
-    async fn revision(&self) -> i64 {
+    pub async fn revision(&self) -> i64 {
         self.client.status().await.expect("a status").header.expect("a header").revision
     }
 
-    async fn written_at(&self, path: &str) -> i64 {
+    pub async fn written_at(&self, path: &str) -> i64 {
         all(&self.client, &self.key(path)).await[0].mod_revision
     }
 
@@ -113,20 +115,20 @@ impl Store {
             .collect()
     }
 
-    async fn delete(&self, paths: &[&str]) {
+    pub async fn delete(&self, paths: &[&str]) {
         for path in paths {
             let request = DeleteRangeRequest { key: self.key(path).into(), ..Default::default() };
             self.client.kv.clone().delete_range(request).await.expect("a delete");
         }
     }
 
-    async fn mark(&self, path: &str) {
+    pub async fn mark(&self, path: &str) {
         let mut object = self.get(path).await;
         object["metadata"]["deletionTimestamp"] = "2026-01-01T00:00:00Z".into();
         self.put(path, object).await;
     }
 
-    async fn delete_shop(&self) {
+    pub async fn delete_shop(&self) {
         self.mark(SHOP).await;
         for path in self.paths().await.iter().filter(|path| path.contains("/shop/")) {
             self.delete(&[path]).await;
@@ -138,7 +140,7 @@ impl Store {
         command(&self.cluster, &[&["undo", "--namespace=shop"], args].concat())
     }
 
-    fn undo(&self, args: &[&str]) -> RunOutput {
+    pub fn undo(&self, args: &[&str]) -> RunOutput {
         run(self.command(args), TEST_TIMEOUT)
     }
 
@@ -155,6 +157,9 @@ impl Store {
     /// What the garbage collector requires: each owner has the right UID, and was there in time.
     async fn assert_owned(&self) {
         for (owner, dependent) in [(DEPLOYMENT, REPLICA_SET), (REPLICA_SET, POD)] {
+            if dependent == POD && self.get(POD).await.is_null() {
+                continue;
+            }
             let reference = &self.get(dependent).await["metadata"]["ownerReferences"][0];
             assert_eq!(reference["uid"], self.uid(owner).await, "{dependent}");
             assert!(
@@ -170,7 +175,7 @@ fn service_spec() -> Value {
 }
 
 #[track_caller]
-fn assert_says(ended: &RunOutput, code: i32, parts: &[&str]) {
+pub fn assert_says(ended: &RunOutput, code: i32, parts: &[&str]) {
     let text = format!("{}{}", ended.stdout, ended.stderr);
     assert_eq!(ended.code, Some(code), "{text}");
     for part in parts {
@@ -182,9 +187,11 @@ fn assert_says(ended: &RunOutput, code: i32, parts: &[&str]) {
 async fn a_namespace_is_restored_and_nothing_else() {
     for ((cluster, name), prefix) in both().await.into_iter().zip(["/registry/", "/k8s.io/one/"]) {
         let store = Store::with_shop(cluster, prefix).await;
-        let sibling = "pods/shop/web-1-b";
-        store.create(sibling, "Pod", Some(REPLICA_SET), json!({})).await;
-        let paths = store.paths().await;
+        let sibling = "replicasets/shop/web-2";
+        store.create(sibling, "ReplicaSet", Some(DEPLOYMENT), json!({})).await;
+        let mut paths = store.paths().await;
+        // Its controller makes a new one.
+        paths.retain(|path| path != POD);
         let others = [
             "secrets/shop2/leaked",
             "configmaps/bank/shop",
@@ -209,14 +216,18 @@ async fn a_namespace_is_restored_and_nothing_else() {
         assert_says(&store.undo(&[]), 1, &["ReplicaSet", "data on a volume", "not confirmed"]);
         assert_eq!(store.revision().await, revision, "{name}");
 
-        assert_says(&store.undo(&["--yes"]), 0, &["100% 9/9", "9 objects restored and verified"]);
-        // An informer that resumes its watch would miss one of two pods with the same revision.
-        assert_ne!(store.written_at(POD).await, store.written_at(sibling).await, "{name}");
+        assert_says(
+            &store.undo(&["--yes"]),
+            0,
+            &["100% 8/8", "8 objects restored. Not ready yet: Deployment shop/web."],
+        );
+        // An informer that resumes its watch would miss one of two objects with the same revision.
+        assert_ne!(store.written_at(REPLICA_SET).await, store.written_at(sibling).await, "{name}");
         assert_eq!(store.paths().await, paths, "{name}");
         assert_eq!(store.get(CLAIM).await, claim, "{name}");
         assert_ne!(store.uid(DEPLOYMENT).await, old_uid, "{name}");
         store.assert_owned().await;
-        assert!(store.written_at(POD).await < store.written_at(SHOP).await, "{name}");
+        assert!(store.written_at(REPLICA_SET).await < store.written_at(SHOP).await, "{name}");
         assert_says(&store.undo(&["--yes"]), 0, &["Nothing to do"]);
     }
 }
@@ -225,7 +236,12 @@ async fn a_namespace_is_restored_and_nothing_else() {
 async fn conflicts_are_named_and_can_be_resolved() {
     let store = Store::start().await;
     store.delete_shop().await;
-    store.delete(&[DEFINITION]).await;
+    // Its reclaim policy deletes the volume.
+    let mut volume = store.get(VOLUME).await;
+    volume["status"]["phase"] = "Released".into();
+    volume["spec"]["persistentVolumeReclaimPolicy"] = "Delete".into();
+    store.put(VOLUME, volume).await;
+    store.delete(&[DEFINITION, VOLUME]).await;
     store.create(SHOP, "Namespace", None, json!({})).await;
     store.create(DEPLOYMENT, "Deployment", None, json!({})).await;
     store.create("services/specs/bank/teller", "Service", None, service_spec()).await;
@@ -245,7 +261,7 @@ async fn conflicts_are_named_and_can_be_resolved() {
         (Value::Null, "Retain", "was released, but retained"),
     ] {
         let spec = json!({"claimRef": {"uid": uid}, "persistentVolumeReclaimPolicy": policy});
-        store.create("persistentvolumes/disk", "PersistentVolume", None, spec).await;
+        store.create(VOLUME, "PersistentVolume", None, spec).await;
         assert_says(&store.undo(&["--dry-run"]), 0, &[fate]);
     }
     assert_says(&store.undo(&["--yes"]), 1, &["2 objects restored.", "kept out 3 objects"]);
@@ -257,7 +273,7 @@ async fn conflicts_are_named_and_can_be_resolved() {
     store.delete(&[DEPLOYMENT, "services/specs/bank/teller"]).await;
     let args = ["undo", "--object=crd/widgets.example.com", "--yes", "--controllers-stopped"];
     assert_says(&run(command(&store.cluster, &args), TEST_TIMEOUT), 0, &["1 object restored"]);
-    assert_says(&store.undo(&["--yes", "--controllers-stopped"]), 0, &["5 objects restored and"]);
+    assert_says(&store.undo(&["--yes", "--controllers-stopped"]), 0, &["4 objects restored."]);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -282,7 +298,7 @@ async fn an_object_returns_with_its_dependents_and_keeps_those_that_remain() {
     let store = Store::start().await;
     store.delete(&[DEPLOYMENT, REPLICA_SET, SECRET]).await;
     assert_says(&store.undo(&["--object=rs/web-1", "--yes"]), 1, &["its owner, Deployment web"]);
-    assert_says(&store.undo(&["--object=deploy/web", "--yes"]), 0, &["2 objects restored and"]);
+    assert_says(&store.undo(&["--object=deploy/web", "--yes"]), 0, &["2 objects restored."]);
     store.assert_owned().await;
     assert_eq!(store.get(SECRET).await, Value::Null);
 }
@@ -291,9 +307,9 @@ async fn an_object_returns_with_its_dependents_and_keeps_those_that_remain() {
 async fn an_interrupted_run_is_completed_by_the_next() {
     let store = Store::start().await;
     store.delete_shop().await;
-    // The limit stops the run between an owner and its dependent.
+    // The limit stops the run before the namespace.
     let limit = |size| {
-        let args = ["limit", "set", "/registry/pods/", size];
+        let args = ["limit", "set", "/registry/namespaces/", size];
         assert_says(&run(command(&store.cluster, &args), TEST_TIMEOUT), 0, &[]);
     };
     limit("--size=1");
@@ -301,7 +317,7 @@ async fn an_interrupted_run_is_completed_by_the_next() {
     let uid = store.uid(DEPLOYMENT).await;
     assert!(uid.is_string() && store.get(SHOP).await.is_null());
     limit("--size=1MiB");
-    assert_says(&store.undo(&["--yes"]), 0, &["restored and verified"]);
+    assert_says(&store.undo(&["--yes"]), 0, &["restored."]);
     assert_eq!(store.uid(DEPLOYMENT).await, uid);
     store.assert_owned().await;
 }
@@ -327,7 +343,7 @@ async fn possible_owners_of_an_encrypted_secret_keep_their_uids() {
     store.put("secrets/bank/rotated", ENCRYPTED.replace("one", "two")).await;
     assert_says(&store.undo(&["--dry-run"]), 0, &["aescbc:v1:one, which is no longer in use"]);
     let ended = store.undo(&["--yes", "--with-old-encryption"]);
-    assert_says(&ended, 0, &["stop kube-controller-manager", "8 objects restored and verified"]);
+    assert_says(&ended, 0, &["stop kube-controller-manager", "7 objects restored."]);
     assert_eq!(store.get(SECRET).await, ENCRYPTED);
     assert_eq!(store.get(DEPLOYMENT).await, deployment);
     assert!(store.written_at(WIDGET).await < store.written_at(SECRET).await);
@@ -362,7 +378,7 @@ async fn encrypted_objects_lose_their_marks() {
     assert_says(&store.undo(&["--yes", &revision, "--terminating=false"]), 0, &["Nothing to do"]);
     assert_says(&store.undo(&["--yes", &revision, "--terminating"]), 1, &["still deleting"]);
     let ended = store.undo(&["--yes", &revision, "--terminating", "--controllers-stopped"]);
-    assert_says(&ended, 0, &["replaces any later change", "2 objects restored and verified"]);
+    assert_says(&ended, 0, &["replaces any later change", "2 objects restored."]);
     assert_eq!([store.get(SHOP).await, store.get(CLAIM).await], [ENCRYPTED; 2]);
 }
 
@@ -386,7 +402,7 @@ async fn a_cluster_scoped_object_accounts_for_all_its_dependents() {
     let next = format!("--namespace=owned {revision}");
     assert_says(&undo("--object=crd/widgets.example.com"), 0, &["3 objects restored", &next]);
     assert_eq!([store.get(WIDGET).await, store.get(hidden).await], [widget, ENCRYPTED.into()]);
-    assert_says(&undo("--namespace=owned"), 0, &["1 object restored and verified"]);
+    assert_says(&undo("--namespace=owned"), 0, &["1 object restored."]);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -416,6 +432,7 @@ async fn manifests_include_what_is_about_to_be_deleted() {
 async fn what_cannot_survive_running_controllers_needs_them_stopped() {
     let store = Store::start().await;
     store.put(WIDGET, ENCRYPTED).await;
+    store.delete(&[POD]).await;
     let values = async || {
         all(&store.client, "/registry/").await.into_iter().map(|kv| kv.value).collect::<Vec<_>>()
     };
@@ -431,7 +448,7 @@ async fn what_cannot_survive_running_controllers_needs_them_stopped() {
         let revision = store.revision().await;
         assert_says(&store.undo(&["--yes"]), 1, &[fault, "stop kube-controller-manager"]);
         assert_eq!(store.revision().await, revision);
-        assert_says(&store.undo(&["--yes", "--controllers-stopped"]), 0, &["and verified"]);
+        assert_says(&store.undo(&["--yes", "--controllers-stopped"]), 0, &["restored."]);
         assert_eq!(values().await, before);
     }
 }

@@ -20,7 +20,7 @@ async function putAndDelete(pairs) {
 	for (const key of Object.keys(pairs)) await member.delete(key);
 }
 
-test("deletions are grouped by namespace, and the commands restore them", async (t) => {
+test("accidents come first, and their commands undo them", async (t) => {
 	for (const prefix of ["/registry", "/other"]) await member.put(`${prefix}/namespaces/kube-system`, namespace("kube-system"));
 	await member.put("/other/namespaces/shop", namespace("shop"));
 	await putAndDelete({
@@ -31,10 +31,10 @@ test("deletions are grouped by namespace, and the commands restore them", async 
 		"/other/configmaps/shop/c": configMap("shop", "c", { c: "3" }),
 	});
 	const page = await open(t, browser, `${member.url}/ui#deletions`);
-	const groups = page.getByRole("region", { name: "Namespace shop" });
+	const groups = page.getByRole("region", { name: "Namespace shop", exact: true });
 	await groups.first().getByText("configmaps 2 · namespaces 1").waitFor();
-	const commands = await groups.locator("code:visible").allInnerTexts();
-	assert.deepEqual(commands, ["rusd undo --namespace=shop", "rusd undo --etcd-prefix=/other/ --namespace=shop --object=configmaps/c"]);
+	const commands = await page.locator(".command code:visible").allInnerTexts();
+	assert.match(commands.join(), /^rusd undo --accident=\d+,rusd undo --etcd-prefix=\/other\/ --accident=\d+$/);
 
 	await groups.first().getByText("Objects", { exact: true }).click();
 	await page.getByRole("link", { name: "configmaps/b" }).click();
@@ -56,25 +56,31 @@ test("a key stays one word in its command", async (t) => {
 	for (const key of keys) assert.ok(await exists(key), key);
 });
 
-test("the command fits the state of the namespace", async (t) => {
-	const key = "/registry/namespaces/mail";
-	await member.put(key, namespace("mail"));
-	const maps = Object.fromEntries(["a", "b"].map((name) => [`/registry/configmaps/mail/${name}`, configMap("mail", name, {})]));
-	await putAndDelete(maps);
-	const page = await open(t, browser, `${member.url}/ui#deletions?prefix=/registry/configmaps/`);
-	const command = page.locator(".command code:visible");
-	assert.match(await command.innerText(), /^rusd undo --namespace=mail --to-revision=\d+$/);
-	await member.run(`${await command.innerText()} --yes`);
-	for (const map of Object.keys(maps)) assert.ok(await exists(map), map);
+test("a mark is an accident, and the work of a controller is none", async (t) => {
+	/** @param {string} kind @param {object} more */
+	const json = (kind, more) => JSON.stringify({ apiVersion: "v1", kind, metadata: { name: "a", namespace: "shop", ...more } });
+	const claim = "/registry/persistentvolumeclaims/shop/a";
+	await member.put(claim, json("PersistentVolumeClaim", {}));
+	await member.put(claim, json("PersistentVolumeClaim", { deletionTimestamp: "2026-01-01T00:00:00Z" }));
+	await putAndDelete({ "/registry/pods/shop/a": json("Pod", { ownerReferences: [{ kind: "Job", uid: "1", controller: true }] }) });
+	const page = await open(t, browser, `${member.url}/ui#deletions`);
+	const accidents = page.getByRole("region", { name: "Accident:" });
+	await accidents.getByText("Still Terminating: PersistentVolumeClaim shop/a.").waitFor();
+	assert.equal(await accidents.count(), 1);
+});
 
-	await putAndDelete(maps);
-	const marked = { apiVersion: "v1", kind: "Namespace", metadata: { name: "mail", deletionTimestamp: "2026-01-01T00:00:00Z" } };
-	for (const [state, value] of Object.entries({ terminating: JSON.stringify(marked), deleted: null, recreated: namespace("mail") })) {
-		await (value ? member.put(key, value) : member.delete(key));
-		await page.reload();
-		await page.getByText(state, { exact: true }).waitFor();
-		assert.equal(await command.innerText(), "rusd undo --namespace=mail", state);
-	}
+test("a history hides changes of status, and reverts the others", async (t) => {
+	const key = "/registry/deployments/shop/web";
+	const base = { apiVersion: "apps/v1", kind: "Deployment", metadata: { name: "web", namespace: "shop", uid: "1" } };
+	for (let step = 0; step < 14; step++)
+		await member.put(key, JSON.stringify({ ...base, spec: { image: step ? "bad" : "good" }, status: { step } }));
+	const page = await open(t, browser, `${member.url}/ui#key?name=${key}`);
+	await page.getByLabel("Hide changes of status alone").check();
+	const command = await page.locator(".history .command code").innerText();
+	assert.equal(await page.locator(".history > li").count(), 2);
+	await member.run(`${command} --yes`);
+	const { kvs } = await member.call("kv/range", { key: btoa(key) });
+	assert.deepEqual(JSON.parse(atob(kvs[0].value)), { ...base, spec: { image: "good" }, status: { step: 13 } });
 });
 
 test("compacted deletions are not offered", async (t) => {

@@ -8,7 +8,7 @@ use super::target::member_dir;
 use rusd_config::{Config, Flags};
 use rusd_gocompat::shell_quote;
 use rusd_identity as identity;
-use rusd_ops::status::LocalConnection;
+use rusd_ops::status::{LocalBackup, LocalConnection};
 use rusd_sys::processes::{self, Process};
 use rusd_transport::tls::{Certificate, Subject};
 use std::collections::BTreeMap;
@@ -212,7 +212,18 @@ pub fn connection(config: &Config) -> LocalConnection {
         read(file).iter().any(|ca| chain.iter().any(|one| one.issuer() == ca.subject()))
     };
     let pair = settings.client_pair.as_ref().or(settings.pair.as_ref());
+    let continuous = config.backups.continuous.as_ref();
+    let backup = continuous.filter(|it| it.access.url.scheme == "file").and_then(|backup| {
+        let access = &backup.access;
+        let mut arguments =
+            vec![format!("--backup={}", Url::from_file_path(&access.url.path).ok()?)];
+        arguments.push(format!("--backup-plaintext={}", access.plaintext));
+        arguments
+            .extend(access.key_file.iter().map(|it| format!("--backup-key-file={}", absolute(it))));
+        Some(LocalBackup { arguments, retention: backup.retention })
+    });
     LocalConnection {
+        backup,
         endpoints,
         ca_file: ca_files.iter().flatten().find(|file| has_issuer(file)).map(absolute),
         is_auto_tls: settings.pair.is_none() && clients.generated.is_some(),

@@ -95,6 +95,8 @@ pub struct Member {
     pub history_conflicts: Option<u64>,
     /// Whether a write through it would not commit, although it has a leader.
     pub are_writes_stalled: Option<bool>,
+    /// How far back its history reaches, at least.
+    pub history_age_secs: Option<u64>,
     /// When its scrub last completed a pass.
     #[serde(serialize_with = "as_time")]
     pub last_scrub: Option<i64>,
@@ -183,6 +185,7 @@ impl Member {
         self.disk_low_bytes = size("rusd_disk_low_bytes");
         self.history_conflicts = size("rusd_history_conflicts");
         self.are_writes_stalled = size("rusd_writes_stalled").map(|stalled| stalled > 0);
+        self.history_age_secs = size("rusd_history_age_seconds");
         self.last_scrub =
             page.metric("rusd_scrub_last_pass").map(|at| at as i64).filter(|at| *at > 0);
         self.is_scrub_failing = size("rusd_scrub_failing").map(|failing| failing > 0);

@@ -3,10 +3,13 @@
 //! [`decode`] turns protobuf, JSON and CBOR into one tree, shaped as `kubectl get -o json`.
 //! [`View`] prepares a value for people, and [`Key`] splits a key. Any bytes are safe to pass.
 
+pub mod accidents;
 mod budget;
 mod cbor;
+mod edit;
 mod json;
 mod key;
+mod lifecycle;
 mod manager;
 mod protobuf;
 mod schema;
@@ -14,7 +17,9 @@ mod secret;
 mod view;
 mod yaml;
 
+pub use edit::{Replacement, replace};
 pub use key::Key;
+pub use lifecycle::{has_condition, has_finished, is_destructive, is_marked, items, string};
 pub use secret::{is_decoded_secret, is_secret};
 pub use view::{Comparison, View};
 pub use yaml::yaml;
@@ -81,6 +86,17 @@ pub fn decode(value: &[u8]) -> Result<Value, Error> {
 /// Decodes only `apiVersion`, `kind`, and `metadata` without `managedFields`.
 pub fn metadata(value: &[u8]) -> Result<Value, Error> {
     decode_within(value, &mut Budget::metadata_only())
+}
+
+/// Decodes what an object's author has set: all but its status and the server's metadata.
+pub fn intent(value: &[u8]) -> Option<Value> {
+    let mut object = decode(value).ok()?;
+    let mut metadata = object["metadata"].take();
+    let mut annotations = metadata["annotations"].as_object().cloned().unwrap_or_default();
+    annotations.retain(|name, _| !name.starts_with("deployment.kubernetes.io/"));
+    object["metadata"] = Value::Array(vec![metadata["labels"].take(), annotations.into()]);
+    object["status"] = Value::Null;
+    Some(object)
 }
 
 fn decode_within(value: &[u8], budget: &mut Budget) -> Result<Value, Error> {

@@ -26,14 +26,14 @@ pub fn decode(bytes: &[u8], budget: &mut Budget) -> Result<Value, Error> {
 }
 
 #[derive(Clone, Copy)]
-enum Wire<'a> {
+pub enum Wire<'a> {
     Varint(u64),
     Fixed(&'a [u8]),
     Bytes(&'a [u8]),
 }
 
 /// One level of a message, sorted by field number.
-struct Records<'a>(Vec<(u32, Wire<'a>)>);
+pub struct Records<'a>(Vec<(u32, Wire<'a>)>);
 
 impl<'a> Records<'a> {
     fn parse(mut bytes: &'a [u8], budget: &mut Budget) -> Result<Self, Error> {
@@ -47,7 +47,7 @@ impl<'a> Records<'a> {
         Ok(Self(records))
     }
 
-    fn read(bytes: &mut &'a [u8]) -> Option<(u32, Wire<'a>)> {
+    pub fn read(bytes: &mut &'a [u8]) -> Option<(u32, Wire<'a>)> {
         let (number, wire_type) = decode_key(bytes).ok()?;
         let wire = match wire_type {
             WireType::Varint => Wire::Varint(decode_varint(bytes).ok()?),

@@ -221,3 +221,11 @@ fn fuzz_kubernetes_objects() {
         true
     });
 }
+
+#[test]
+fn a_replacement_keeps_all_other_bytes() {
+    let placed = replace(&pod(), "/spec/nodeName", Replacement::Text("one")).expect("a pod");
+    assert_eq!(decode(&placed).expect("a pod")["spec"]["nodeName"], "one");
+    assert_eq!(replace(&placed, "/spec/nodeName", Replacement::Nothing), Ok(pod()));
+    assert_eq!(replace(&pod(), "/spec", Replacement::From(&placed)), Ok(placed));
+}

@@ -52,18 +52,14 @@ async fn reads_the_history(shop: Shop) {
     shop.delete_namespace().await;
     // A plain undo to a late revision revives the mark, and Kubernetes deletes it again.
     shop.delete_namespace().await;
-    let other = shop.delete("/registry/configmaps/shop2/c0-0").await - 1;
+    let other = shop.delete("/registry/configmaps/shop2/c0-0").await;
 
     let listed = rusd_at(&shop.cluster, 0, &["undo", "--prefix=/registry/"]);
     says(&listed, 2, &format!("--to-revision={second} restores {NAMESPACE:?}"));
     let commands = listed.stdout.lines().filter_map(|line| line.strip_prefix("  rusd undo "));
     assert_eq!(
-        Vec::from_iter(commands.filter_map(|line| line.split("   #").next())),
-        [
-            format!("--namespace=shop --to-revision={second}"),
-            format!("--namespace=shop --to-revision={first}"),
-            format!("--namespace=shop2 --object=configmaps/c0-0 --to-revision={other}"),
-        ]
+        Vec::from_iter(commands),
+        [other, second + 1].map(|revision| format!("--accident={revision}"))
     );
 
     let restored = shop.undo(&["--yes"]);

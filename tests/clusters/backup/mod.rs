@@ -13,6 +13,7 @@ mod azure;
 mod faults;
 mod health;
 mod integrity;
+mod local;
 mod restore;
 mod store;
 mod timelines;

@@ -99,6 +99,7 @@ async fn queries_follow_the_access_rules_and_permissions() {
         ("folder", json!({"prefix": a}), 403),
         ("folder", json!({}), 403),
         ("deletions", json!({"prefix": a}), 403),
+        ("accidents", json!({"etcd_prefix": "/registry/"}), 403),
         ("versions", json!({"key": a, "before": i64::MIN}), 200),
         ("versions", json!({"key": b}), 403),
         ("previews", json!({"keys": [a]}), 200),

@@ -49,6 +49,13 @@ fn keys(page: &mut Page, sources: &Sources<'_>, measures: &Measures) {
         "The revision of the last compaction in store.",
         store.compact_revision() as f64,
     );
+    let mut samples = sources.server.revision_times.ages().into_iter();
+    let oldest = samples.find(|(_, revision)| *revision >= store.compact_revision());
+    page.gauge(
+        "rusd_history_age_seconds",
+        "Lower bound on the age of the oldest revision that is not compacted.",
+        oldest.map_or(0.0, |(age, _)| age.as_secs() as f64),
+    );
     page.gauge("etcd_debugging_mvcc_keys_total", "Total number of keys.", store.key_count() as f64);
     page.counter(
         "rusd_delta_plain_bytes_total",

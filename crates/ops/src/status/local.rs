@@ -14,7 +14,21 @@ pub struct LocalConnection {
     pub is_auto_tls: bool,
     /// A certificate file and its key file, if it requires one of clients.
     pub pair: Option<(String, String)>,
+    /// Its continuous backup, if that is in a directory.
+    pub backup: Option<LocalBackup>,
 }
+
+/// A continuous backup on this host.
+#[derive(Clone, Debug)]
+pub struct LocalBackup {
+    /// The `--backup` flags that read it.
+    pub arguments: Vec<String>,
+    /// How long it keeps a change.
+    pub retention: std::time::Duration,
+}
+
+/// Finds the member on this host.
+pub type FindLocal = fn() -> Option<LocalConnection>;
 
 /// Whether any of these flags is set, on the command line or in the environment.
 pub fn is_given(call: &Invocation, flags: &[&str]) -> bool {
@@ -24,12 +38,11 @@ pub fn is_given(call: &Invocation, flags: &[&str]) -> bool {
 }
 
 /// Connects through the member that `find` returns, unless endpoints are given.
-pub fn apply_by_default(call: &mut Invocation, find: fn() -> Option<LocalConnection>) {
-    if !is_given(call, &["endpoints", "discovery-srv"])
-        && let Some(connection) = find()
-    {
-        connection.apply(call);
+pub fn apply_by_default(call: &mut Invocation, find: FindLocal) -> Option<LocalConnection> {
+    if is_given(call, &["endpoints", "discovery-srv"]) {
+        return None;
     }
+    find().inspect(|connection| connection.apply(call))
 }
 
 impl LocalConnection {

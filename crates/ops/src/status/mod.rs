@@ -22,7 +22,7 @@ mod tests;
 
 pub(crate) use cluster::inspect_cluster;
 pub(crate) use inspector::Inspector;
-pub use local::LocalConnection;
+pub use local::{LocalBackup, LocalConnection};
 use rusd_ctl::Invocation;
 use rusd_ctl::args::{Command, CommandPath, DEFAULT_COMMAND, text};
 use rusd_ctl::exit::{Exit, FAILED, Outcome, fail};
@@ -203,7 +203,7 @@ Exits with 0 if the cluster is healthy, and 1 if something needs attention.
     hash              hash, revision, compact_revision
     alarms[]          name, member_id
     history_conflicts how many peers hold another history of the cluster
-    are_writes_stalled, last_scrub, is_scrub_failing
+    are_writes_stalled, last_scrub, is_scrub_failing, history_age_secs
     damage            null, repairing, verifying, blocked, only_copy, unrepaired
     repair_percent    how much of a peer's state it has fetched
     recent_repairs    in the last 24 hours

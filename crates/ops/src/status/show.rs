@@ -33,6 +33,7 @@ pub fn show(cluster: &Cluster, findings: &[Finding], now_secs: i64, width: usize
     if let Some((_, backup)) = rusd_health::continuous_backup_of(cluster.members.iter()) {
         text.line(format!("\nContinuous backup: {backup}."));
     }
+    undo_reach(&mut text, &cluster.members);
     for member in &cluster.members {
         if let Some(canary) = &member.canary {
             verdict(&mut text, &member.name, canary, width);
@@ -71,6 +72,17 @@ fn scrubs(text: &mut OutputBuffer, members: &[Member], now_secs: i64, width: usi
         text.line("");
         wrapped(text, &format!("Last complete scrub: {}.", each.join(", ")), width);
     }
+}
+
+fn undo_reach(text: &mut OutputBuffer, members: &[Member]) {
+    let Some(history) = members.iter().filter_map(|it| it.history_age_secs).max() else { return };
+    let backup = rusd_health::continuous_backup_of(members.iter()).map(|(_, backup)| backup);
+    let (seconds, source) = match backup.and_then(|backup| backup.oldest_restorable_age_secs) {
+        Some(backup) if backup > history => (backup, "the continuous backup"),
+        _ => (history, "the history that is not compacted"),
+    };
+    let reach = rusd_gocompat::format_duration(std::time::Duration::from_secs(seconds));
+    text.line(format!("\nUndo reaches back {reach}, with {source}."));
 }
 
 fn verdict(text: &mut OutputBuffer, name: &str, canary: &Canary, width: usize) {

@@ -73,13 +73,18 @@ pub static UNDO: Command = Command {
         are the keys of locks and elections, which are named after their lease.\n\n\
         Versions: a deleted key restarts at version 1. Every write gets a new revision, \
         never the old one, so that watchers and Kubernetes notice it.\n\n\
-        Kubernetes: --namespace restores a deleted namespace, and --object one object with \
-        its dependents, by default from the moment before the deletion began. Only what was \
-        deleted is restored, and never events, leases, allocators or the data on a volume. \
-        Conflicts are named first; if one keeps an object out, the exit code is 1. The \
-        result is verified, and an interrupted run can be repeated.",
+        Kubernetes: without arguments, recent accidents are listed, each with its command. \
+        --accident restores a burst of related deletions, --namespace the one that deleted a \
+        namespace, and --object one object with its dependents; an object that exists is \
+        reverted. Each returns in its last state before the accident. Events, leases, \
+        allocators and the data on a volume are never restored. The last line says what was \
+        checked, and the exit code is 1 if anything needs a person. An interrupted run can be \
+        repeated.\n\n\
+        Without endpoints, the member on this host is used, and for Kubernetes its file:// backup.",
     examples: "rusd undo --prefix=/config/ --to-revision=1234\n\
         rusd undo --prefix=/config/ --before=5m --dry-run\n\
+        rusd undo\n\
+        rusd undo --accident=1234 --exclude=job/migrate\n\
         rusd undo --namespace=shop\n\
         rusd undo --namespace=shop --object=deployment/web\n\
         rusd undo --namespace=shop --snapshot=backup.db --output=shop.yaml",
@@ -101,6 +106,28 @@ pub static UNDO: Command = Command {
         LINES,
         SHOW_SECRETS,
         Flag::new(
+            "accident",
+            FlagKind::List,
+            "",
+            "Undo these Kubernetes accidents, by their numbers in the list",
+        ),
+        Flag::new(
+            "exclude",
+            FlagKind::List,
+            "",
+            "Leave out these objects and their dependents: RESOURCE[/NAMESPACE][/NAME]",
+        ),
+        Flag::new(
+            "wait",
+            FlagKind::Duration,
+            "30s",
+            "How long to wait for restored workloads to become ready",
+        ),
+        Flag::bool(
+            "allow-finalizers",
+            "Restore controllers although they may finalize objects that stay Terminating",
+        ),
+        Flag::new(
             "namespace",
             FlagKind::Text,
             "",
@@ -111,7 +138,7 @@ pub static UNDO: Command = Command {
             "object",
             FlagKind::Text,
             "",
-            "Restore this Kubernetes object and its dependents: RESOURCE[.GROUP]/NAME",
+            "Restore this Kubernetes object and its dependents, or revert it: RESOURCE[.GROUP]/NAME",
         ),
         Flag::new("etcd-prefix", FlagKind::Text, "/registry", "The API server's --etcd-prefix"),
         Flag::new(
@@ -128,7 +155,7 @@ pub static UNDO: Command = Command {
         ),
         Flag::bool(
             "controllers-stopped",
-            "kube-controller-manager is stopped: keep all UIDs, and revive terminating objects",
+            "kube-controller-manager is stopped: keep all UIDs, and revive a terminating namespace",
         ),
         Flag::bool(
             "with-old-encryption",
@@ -336,7 +363,7 @@ impl KeyRange {
             (.., []) => fail(
                 USAGE_ERROR,
                 "missing keys: give a key, a prefix such as --prefix=/config/, or --prefix= for \
-                 all keys. For Kubernetes, use `rusd undo --namespace=NAME`",
+                 all keys. For Kubernetes, plain `rusd undo` lists accidents",
             ),
             (.., [key, ..]) if key.is_empty() => {
                 fail(USAGE_ERROR, "the key must not be empty; --prefix= means all keys")

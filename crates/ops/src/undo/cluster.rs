@@ -81,11 +81,19 @@ impl Cluster {
         keys: &[&[u8]],
         revision: i64,
     ) -> Result<Vec<Option<KeyValue>>, RpcError> {
+        self.read_each(&Vec::from_iter(keys.iter().map(|key| (*key, revision)))).await
+    }
+
+    /// Reads individual keys, each at its own revision.
+    pub async fn read_each(
+        &self,
+        keys: &[(&[u8], i64)],
+    ) -> Result<Vec<Option<KeyValue>>, RpcError> {
         let mut found = Vec::with_capacity(keys.len());
         while found.len() < keys.len() {
             let rest = &keys[found.len()..];
             let chunk = &rest[..self.max_txn_ops.get().min(rest.len())];
-            let range_op = |key: &&[u8]| RequestOp {
+            let range_op = |&(key, revision): &(&[u8], i64)| RequestOp {
                 request: Some(Request::RequestRange(RangeRequest {
                     key: key.to_vec(),
                     revision,

@@ -24,9 +24,9 @@ use std::time::Duration;
 pub const USE_A_BACKUP: &str = "Add --backup=URL to read the continuous backup (the members' \
     --rusd-backup-to), or --snapshot=FILE to read a snapshot";
 const CHECK_THE_NAME: &str = "Check the name and --etcd-prefix";
-const NAME_A_STATE: &str = "To bring back objects that were deleted from it, give --to-revision";
+const NAME_A_STATE: &str = "Plain `rusd undo` lists what was deleted, or give --to-revision";
 /// A server reads the history of all keys to replay that of one, and is silent meanwhile.
-const REPLAY_TIMEOUT: Duration = Duration::from_secs(60);
+pub const REPLAY_TIMEOUT: Duration = Duration::from_secs(60);
 /// How many revisions are offered as alternatives.
 const MAX_OFFERED: usize = 5;
 
@@ -35,6 +35,9 @@ pub async fn in_cluster(cluster: &Cluster, key: &[u8]) -> Outcome<i64> {
     let (history, oldest) = replay_key(cluster, key).await?;
     if let Some(revision) = history.before_last_deletion(oldest)? {
         return Ok(revision);
+    }
+    if let Some(revision) = history.before_last_change(oldest) {
+        return revision;
     }
     let mut message = history.explain(oldest);
     if oldest > 1 {
@@ -97,10 +100,13 @@ pub async fn in_records(
     key: &[u8],
 ) -> Outcome<i64> {
     let mut intact_later = None;
+    let mut intent_later = None;
     if let Some(cluster) = cluster {
         // This explains a wrong endpoint.
         cluster.current_revision(&KeyRange::one(&[key.to_vec()])?).await?;
-        intact_later = cluster.read(&[key], 0).await?.pop().flatten().as_ref().and_then(intact);
+        let now = cluster.read(&[key], 0).await?.pop().flatten();
+        intact_later = now.as_ref().and_then(intact);
+        intent_later = now.and_then(|kv| rusd_kube::intent(&kv.value));
     }
     let mut revision = source.revision();
     let mut latest = None;
@@ -121,12 +127,21 @@ pub async fn in_records(
                 return Ok(revision);
             }
         }
+        // The last change may have come after this part of the source.
+        if let Some(intent) = intent_later.take().filter(|_| history.intact.is_some()) {
+            history.add_intent(revision + 1, intent);
+        }
+        intent_later = history.intents.first().map(|(_, intent)| intent.clone());
         if let Some(revision) = history.before_last_deletion(oldest)? {
             return Ok(revision);
         }
+        if let Some(revision) = history.before_last_change(oldest) {
+            return revision;
+        }
         intact_later = history.intact;
-        // An object was not deleted after its creation if it is intact.
-        searched_from = oldest.min(history.intact.unwrap_or(i64::MAX));
+        // An intact namespace was not deleted after its creation, and its changes do not count.
+        let created = history.intact.filter(|_| history.is_namespace());
+        searched_from = oldest.min(created.unwrap_or(i64::MAX));
         let latest = latest.get_or_insert(history);
         match source.revision_before(searched_from) {
             Some(earlier) => revision = earlier,
@@ -144,7 +159,7 @@ pub async fn in_records(
 
 /// Whether a value is an object whose deletion has begun.
 pub fn is_marked(value: &[u8]) -> bool {
-    metadata(value).is_ok_and(|object| !object["metadata"]["deletionTimestamp"].is_null())
+    metadata(value).is_ok_and(|object| rusd_kube::is_marked(&object))
 }
 
 /// The create revision of an object that is neither deleted nor marked.
@@ -166,6 +181,8 @@ struct ObjectHistory<'a> {
     encrypted_updates: Vec<i64>,
     /// Those that preceded the last deletion.
     possible_marks: Vec<i64>,
+    /// The last three intents since its creation, newest first, each with its first revision.
+    intents: Vec<(i64, serde_json::Value)>,
 }
 
 impl<'a> ObjectHistory<'a> {
@@ -177,6 +194,11 @@ impl<'a> ObjectHistory<'a> {
         let before = change.mod_revision.saturating_sub(1);
         let was_intact = std::mem::replace(&mut self.intact, intact(change)).is_some();
         self.is_known = true;
+        if self.intact.is_none() {
+            self.intents.clear();
+        } else if let Some(intent) = rusd_kube::intent(&change.value) {
+            self.add_intent(change.mod_revision, intent);
+        }
         if was_intact && self.intact.is_none() {
             push_bounded(&mut self.deletions, before);
             self.possible_marks = std::mem::take(&mut self.encrypted_updates);
@@ -200,7 +222,7 @@ impl<'a> ObjectHistory<'a> {
                 as_flags(&self.possible_marks)
             );
             // A namespace is always marked first, and most other objects never.
-            if self.key.rsplit(|byte| *byte == b'/').nth(1) == Some(b"namespaces") {
+            if self.is_namespace() {
                 return fail(
                     FAILED,
                     format!("{doubt}. Use the first for which --dry-run shows all its objects"),
@@ -208,11 +230,46 @@ impl<'a> ObjectHistory<'a> {
             }
             stderr_line(format_args!("Note: {doubt}. Use one of them if it had finalizers."));
         }
+        if let Some(changed) = self.last_change() {
+            let choice = format!(
+                "Give --to-revision={changed} to revert that change, or --to-revision={revision} \
+                 to undo the deletion"
+            );
+            return fail(FAILED, format!("{key} was deleted, is back, and has changed. {choice}"));
+        }
         stderr_line(format_args!(
             "Using the state before the deletion of {key} began (--to-revision={revision})."
         ));
         offer_earlier(earlier, oldest);
         Ok(Some(revision))
+    }
+
+    fn add_intent(&mut self, revision: i64, intent: serde_json::Value) {
+        if self.intents.first().is_none_or(|(_, last)| *last != intent) {
+            self.intents.insert(0, (revision, intent));
+            self.intents.truncate(3);
+        }
+    }
+
+    fn is_namespace(&self) -> bool {
+        self.key.rsplit(|byte| *byte == b'/').nth(1) == Some(b"namespaces")
+    }
+
+    /// The revision before the last change of an existing object, other than one of its status.
+    fn last_change(&self) -> Option<i64> {
+        (self.intents.len() > 1 && !self.is_namespace()).then(|| self.intents[0].0 - 1)
+    }
+
+    /// Returns and announces that revision. A repeated command must not bring the mistake back.
+    fn before_last_change(&self, oldest: i64) -> Option<Outcome<i64>> {
+        let revision = self.last_change().filter(|revision| *revision >= oldest)?;
+        let change = format!("the last change of {}", quote(self.key));
+        if self.intents.get(2).is_some_and(|(_, earlier)| *earlier == self.intents[0].1) {
+            let remedy = format!("To revert it even so, give --to-revision={revision}");
+            return Some(fail(FAILED, format!("{change} has reverted the one before. {remedy}")));
+        }
+        stderr_line(format_args!("Using the state before {change} (--to-revision={revision})."));
+        Some(Ok(revision))
     }
 
     /// Says why no deletion was found in the history from `oldest` on.

@@ -23,11 +23,12 @@
 //! | `replay.rs` | history replay, also to resolve a transaction with a lost response |
 //! | `archive.rs` | `--backup=URL`: old states from a continuous backup |
 //! | `backup.rs` | prints the keys of a backup as `etcdctl get` does |
-//! | `kubernetes/` | `--namespace` and `--object`: restores Kubernetes objects |
+//! | `kubernetes/` | `--accident`, `--namespace` and `--object`: restores Kubernetes objects |
 //! | `past.rs`, `records.rs` | old Kubernetes objects from history, a backup or a snapshot |
 //! | `deletion.rs` | finds where an object's deletion began |
-//! | `offers.rs` | undo commands for recently deleted objects |
+//! | `removals.rs`, `accidents.rs` | reads the deletions of objects, and lists them as accidents |
 
+mod accidents;
 mod archive;
 mod backup;
 mod cli;
@@ -37,13 +38,13 @@ mod diff;
 mod key_history;
 mod kubernetes;
 mod limits;
-mod offers;
 mod pairs;
 mod past;
 mod plan;
 mod progress;
 mod recent;
 mod records;
+mod removals;
 mod replay;
 mod show;
 mod spool;
@@ -57,9 +58,10 @@ pub use archive::{
 };
 pub use backup::{Backup, BackupKey, BackupQuery, OpenBackup};
 pub use cli::ARCHIVE_FLAGS;
-pub use records::{OpenRecords, RecordSink, RecordSource, RecordsLocation};
+pub use records::{OpenRecords, RecordSink, RecordSource, RecordSpan, RecordsLocation};
 pub use spool::scratch_directory;
 
+use crate::status::local::{FindLocal, apply_by_default};
 use cli::KeyRange;
 use cluster::Cluster;
 use plan::{Confirmation, Plan, RestoreOptions, Source};
@@ -72,24 +74,19 @@ use rusd_ctl::settings::Settings;
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStringExt;
 
-/// `rusd undo`, restoring Kubernetes objects only from the cluster's own history.
-pub fn undo(open: OpenArchive) -> NativeCommand {
-    undo_with_snapshots(open, |_, _| Err("this program cannot read objects from backups".into()))
-}
-
-/// `rusd undo`.
-pub fn undo_with_snapshots(open: OpenArchive, records: OpenRecords) -> NativeCommand {
-    NativeCommand::new(&cli::UNDO, move |call| Box::pin(run_undo(call, open, records)))
+/// `rusd undo`. Here and below, `find` is called if no endpoints are named.
+pub fn undo(open: OpenArchive, records: OpenRecords, find: FindLocal) -> NativeCommand {
+    NativeCommand::new(&cli::UNDO, move |call| Box::pin(run_undo(call, open, records, find)))
 }
 
 /// `rusd history`.
-pub fn history(open: OpenArchive) -> NativeCommand {
-    NativeCommand::new(&cli::HISTORY, move |call| Box::pin(run_history(call, open)))
+pub fn history(open: OpenArchive, find: FindLocal) -> NativeCommand {
+    NativeCommand::new(&cli::HISTORY, move |call| Box::pin(run_history(call, open, find)))
 }
 
 /// `rusd diff`.
-pub fn diff(open: OpenArchive) -> NativeCommand {
-    NativeCommand::new(&cli::DIFF, move |call| Box::pin(run_diff(call, open)))
+pub fn diff(open: OpenArchive, find: FindLocal) -> NativeCommand {
+    NativeCommand::new(&cli::DIFF, move |call| Box::pin(run_diff(call, open, find)))
 }
 
 /// `rusd snapshot get`. `open` reads the backup, whose format this crate does not know.
@@ -97,8 +94,11 @@ pub fn snapshot_get(open: OpenBackup) -> NativeCommand {
     NativeCommand::new(&cli::GET, move |call| Box::pin(get(call, open)))
 }
 
-async fn run_history(mut call: Invocation, open: OpenArchive) -> Outcome {
+async fn run_history(mut call: Invocation, open: OpenArchive, find: FindLocal) -> Outcome {
     let keys = KeyRange::one(&call.args)?;
+    if !call.flags.is_set("backup") {
+        apply_by_default(&mut call, find);
+    }
     let settings = call.settings().await?;
     if let Some(archive) = archive::open(&call.flags, open)? {
         return key_history::show_archived(&*archive, &keys, &call.flags, format(&settings)?);
@@ -106,8 +106,11 @@ async fn run_history(mut call: Invocation, open: OpenArchive) -> Outcome {
     key_history::show(&connect(&settings).await?, &keys, &call.flags).await
 }
 
-async fn run_diff(mut call: Invocation, open: OpenArchive) -> Outcome {
+async fn run_diff(mut call: Invocation, open: OpenArchive, find: FindLocal) -> Outcome {
     let keys = KeyRange::from_prefix(&call.flags, &call.args)?;
+    if !call.flags.is_set("backup") {
+        apply_by_default(&mut call, find);
+    }
     let settings = call.settings().await?;
     if let Some(archive) = archive::open(&call.flags, open)? {
         return diff::show_archived(&*archive, &keys, &call.flags, format(&settings)?);
@@ -115,12 +118,18 @@ async fn run_diff(mut call: Invocation, open: OpenArchive) -> Outcome {
     diff::show(&connect(&settings).await?, &keys, &call.flags).await
 }
 
-async fn run_undo(mut call: Invocation, open: OpenArchive, records: OpenRecords) -> Outcome {
-    if kubernetes::is_requested(&call.flags)? {
-        return kubernetes::run(call, records).await;
+async fn run_undo(
+    mut call: Invocation,
+    open: OpenArchive,
+    records: OpenRecords,
+    find: FindLocal,
+) -> Outcome {
+    if kubernetes::is_requested(&call)? {
+        return kubernetes::run(call, records, find).await;
     }
     let keys = KeyRange::read(&call.flags, &call.args)?;
     let options = RestoreOptions::read(&call.flags)?;
+    apply_by_default(&mut call, find);
     let settings = call.settings().await?;
     if let Some(archive) = archive::open(&call.flags, open)? {
         let Some(at) = archive::target(&call.flags, &["to-revision", "to-time", "before"])? else {

@@ -9,45 +9,49 @@ use super::deletion::{self, USE_A_BACKUP};
 use super::plan::Confirmation;
 use super::progress::Progress;
 use super::records::{OpenRecords, RecordSink, RecordSource, RecordsLocation};
+use super::removals::{BATCH_VALUES, Origin};
 use super::target;
+use crate::status::LocalBackup;
 use rusd_client::pb::{KeyValue, RangeRequest};
 use rusd_ctl::args::{Arg, Flags};
 use rusd_ctl::client::{COMPACTED, RpcError, prefix_end};
 use rusd_ctl::exit::{FAILED, Outcome, fail};
 use rusd_ctl::native::USAGE_ERROR;
+use rusd_ctl::print::stderr_line;
 use rusd_kube::Key;
 use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStringExt;
+use std::time::{Duration, Instant};
 
 /// Memory limit for the selected objects.
-const MAX_SELECTED_BYTES: usize = 1 << 30;
+pub const MAX_SELECTED_BYTES: usize = 1 << 30;
 /// Keys per page. Before 3.7, etcd loads their values even if it sends only keys.
 const PAGE_KEYS: i64 = 500;
-/// Values per request: at most 48 MiB with etcd's default size limit.
-const BATCH_VALUES: usize = 32;
+/// A member uploads every 3 seconds.
+const UPLOAD_TIMEOUT: Duration = Duration::from_secs(8);
+const UPLOAD_POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// A past state.
 pub struct Past {
     pub revision: i64,
-    /// The revision and its source, for messages.
-    pub described: String,
-    /// `None` for the cluster's own history.
-    source: Option<Box<dyn RecordSource>>,
+    /// The source and what messages call it; `None` for the cluster's own history.
+    source: Option<(Box<dyn RecordSource>, &'static str)>,
 }
 
 impl Past {
     /// Opens the state that the flags name, or else the one before the deletion of the key `root`
-    /// began. A snapshot or backup needs no cluster.
+    /// began, or without one the latest. A snapshot or backup needs no cluster.
     pub async fn open(
         flags: &Flags,
         open: OpenRecords,
         cluster: Option<&Cluster>,
-        root: &[u8],
+        root: Option<&[u8]>,
         confirmation: Confirmation,
     ) -> Outcome<Self> {
         let Some((location, name)) = location(flags)? else {
             let cluster = required(cluster)?;
+            let Some(root) = root else { return Ok(Self { revision: 0, source: None }) };
             let keys = KeyRange::one(&[root.to_vec()])?;
             let newest = cluster.current_revision(&keys).await?;
             let given = target::find("to-revision", flags, cluster, &keys, confirmation).await?;
@@ -59,7 +63,7 @@ impl Past {
                 Some(revision) => revision,
                 None => deletion::in_cluster(cluster, root).await?,
             };
-            return Ok(Self { revision, described: format!("revision {revision}"), source: None });
+            return Ok(Self { revision, source: None });
         };
         let given = archive::target(flags, &["to-revision", "to-time", "before"])?;
         if matches!(given, Some(ArchiveTarget::Revision(..1))) {
@@ -67,12 +71,28 @@ impl Past {
         }
         let at = given.as_ref().unwrap_or(&ArchiveTarget::Latest);
         let source = open(&location, at).or_else(|error| fail(FAILED, error))?;
-        let revision = match given {
-            Some(_) => source.revision(),
-            None => deletion::in_records(&*source, name, cluster, root).await?,
+        let revision = match root.filter(|_| given.is_none()) {
+            Some(root) => deletion::in_records(&*source, name, cluster, root).await?,
+            None => source.revision(),
         };
-        let described = format!("revision {revision} of the {name}");
-        Ok(Self { revision, described, source: Some(source) })
+        Ok(Self { revision, source: Some((source, name)) })
+    }
+
+    /// The revision and its source, for messages.
+    pub fn described(&self) -> String {
+        let source = self.source.as_ref().map(|(_, name)| format!(" of the {name}"));
+        format!("revision {}{}", self.revision, source.unwrap_or_default())
+    }
+
+    pub fn has_records(&self) -> bool {
+        self.source.is_some()
+    }
+
+    pub fn origin<'a>(&'a self, cluster: Option<&'a Cluster>) -> Outcome<Origin<'a>> {
+        match &self.source {
+            Some((source, _)) => Ok(Origin::Records(&**source)),
+            None => required(cluster).map(Origin::Cluster),
+        }
     }
 
     /// Returns the wanted keys under `prefix`, in order. With a `namespace`, those of all other
@@ -86,7 +106,7 @@ impl Past {
     ) -> Outcome<Vec<KeyValue>> {
         let revision = self.revision;
         let mut selection = Selection { prefix, wanted, found: BTreeMap::new(), bytes: 0 };
-        if let Some(source) = &self.source {
+        if let Some((source, _)) = &self.source {
             source.scan(revision, &mut selection).or_else(|error| fail(FAILED, error))?;
         } else {
             match selection.fetch(required(cluster)?, revision, namespace).await {
@@ -99,18 +119,60 @@ impl Past {
                 fetched => fetched?,
             }
         }
-        if selection.is_full() {
-            return fail(
-                FAILED,
-                format!(
-                    "the objects take more than {} GiB. Restore their keys with --prefix, one \
-                     resource at a time, while kube-controller-manager is stopped",
-                    MAX_SELECTED_BYTES >> 30
-                ),
-            );
-        }
-        Ok(selection.found.into_values().collect())
+        if selection.is_full() { too_large() } else { Ok(selection.found.into_values().collect()) }
     }
+}
+
+pub fn too_large<T>() -> Outcome<T> {
+    let message = format!(
+        "the objects take more than {} GiB. Restore their keys with --prefix, one resource at a \
+         time, while kube-controller-manager is stopped",
+        MAX_SELECTED_BYTES >> 30
+    );
+    fail(FAILED, message)
+}
+
+/// Sets the flags of this host's backup, if they name no source, and if the backup has all of the
+/// cluster's history and more. Returns its retention then. An empty `--backup=` prevents that.
+pub async fn prefer_local_backup(
+    flags: &mut Flags,
+    backup: Option<LocalBackup>,
+    open: OpenRecords,
+    cluster: &Cluster,
+    prefix: &str,
+) -> Outcome<Option<Duration>> {
+    let is_named = flags.is_set("backup") || flags.is_set("snapshot");
+    if flags.text("backup").is_empty() {
+        flags.reset("backup");
+    }
+    let Some(backup) = backup.filter(|_| !is_named) else { return Ok(None) };
+    let keys = KeyRange::prefixed(prefix.as_bytes());
+    let newest = cluster.current_revision(&keys).await?;
+    let oldest = match cluster.read(&[&keys.key], 1).await {
+        _ if flags.is_set("to-time") => i64::MAX,
+        Ok(_) => return Ok(None),
+        Err(_) => cluster.oldest_revision(&keys, 1).await.unwrap_or(newest),
+    };
+    let mut extended = flags.clone();
+    let arguments = Vec::from_iter(backup.arguments.iter().map(|it| it.as_bytes().to_vec()));
+    extended.parse(&arguments).or_else(|error| fail(FAILED, error))?;
+    let Some((location, _)) = location(&extended)? else { return Ok(None) };
+    let deadline = Instant::now() + UPLOAD_TIMEOUT;
+    let problem = loop {
+        match open(&location, &ArchiveTarget::Latest).and_then(|it| it.span(it.revision())) {
+            Ok(span) if span.oldest >= oldest => break "begins after the history".into(),
+            Ok(span) if span.newest >= newest => {
+                stderr_line("Reading this member's backup; --backup= reads only its history.");
+                *flags = extended;
+                return Ok(Some(backup.retention));
+            }
+            Ok(_) if Instant::now() < deadline => tokio::time::sleep(UPLOAD_POLL_INTERVAL).await,
+            Ok(_) => break "is behind".into(),
+            Err(error) => break format!("is unreadable: {error}"),
+        }
+    };
+    stderr_line(format_args!("Note: not using {}, which {problem}.", backup.arguments[0]));
+    Ok(None)
 }
 
 /// The source that the flags name, and what messages call it.

@@ -1,8 +1,9 @@
 //! Lists recent deletions in a range, to help an operator choose the revision to restore.
 
+use super::accidents;
 use super::cli::KeyRange;
 use super::cluster::Cluster;
-use super::offers::{Cause, DeletedObjects, trace};
+use super::removals::Origin;
 use super::replay::{self, ReplayEnd};
 use super::target::{age, times};
 use rusd_client::pb::watch_create_request::FilterType;
@@ -13,6 +14,8 @@ use rusd_ctl::exit::{Exit, FAILED, Outcome, fail};
 use rusd_ctl::native::USAGE_ERROR;
 use rusd_ctl::print::OutputBuffer;
 use rusd_gocompat::{format_duration, quote};
+use rusd_kube::Key;
+use rusd_kube::accidents::History;
 use std::collections::VecDeque;
 
 /// How many revisions are listed.
@@ -26,10 +29,11 @@ struct Deletion {
 }
 
 impl Deletion {
-    /// The revision that undoes it. For a Kubernetes object that is the one before its mark.
-    async fn before(&self, cluster: &Cluster) -> Outcome<i64> {
-        let cause = trace(cluster, &self.first, self.revision).await?;
-        Ok(cause.and_then(|cause| cause.before).unwrap_or(self.revision - 1))
+    /// The revision that undoes it. For a Kubernetes object that is the one before its accident.
+    fn before(&self, history: &History) -> i64 {
+        let mut removals = history.removals.iter();
+        let removal = removals.rfind(|it| it.key == self.first && it.began <= self.revision);
+        removal.map_or(self.revision, |removal| removal.accident.unwrap_or(removal.began)) - 1
     }
 }
 
@@ -40,12 +44,14 @@ struct Deletions {
     listed: VecDeque<Deletion>,
     /// The number of earlier ones, and the first.
     earlier: Option<(u64, Deletion)>,
-    objects: DeletedObjects,
+    /// The API server's prefix, if one of the keys seems to be an object's.
+    etcd_prefix: Option<String>,
 }
 
 /// Prints the list, then fails, because nothing was restored.
 pub async fn show(cluster: &Cluster, keys: &KeyRange) -> Outcome {
-    let (Deletions { listed: deletions, earlier, objects }, oldest) = find(cluster, keys).await?;
+    let (Deletions { listed: deletions, earlier, etcd_prefix }, oldest) =
+        find(cluster, keys).await?;
     let mut text = OutputBuffer::default();
     if oldest > 1 {
         text.line(format!("History before revision {oldest} is compacted; only backups have it."));
@@ -58,6 +64,11 @@ pub async fn show(cluster: &Cluster, keys: &KeyRange) -> Outcome {
             "missing revision to restore: use --to-revision=N, or --before=5m",
         );
     }
+    // The user may not be allowed to read all objects.
+    let (history, _) = match etcd_prefix {
+        Some(prefix) => Origin::Cluster(cluster).history(&prefix, None).await.unwrap_or_default(),
+        None => Default::default(),
+    };
     let times = times(cluster).await;
     text.line(format!("Recent deletions of {}:", keys.described));
     let ago = |lead: &str, revision| {
@@ -67,24 +78,20 @@ pub async fn show(cluster: &Cluster, keys: &KeyRange) -> Outcome {
     let mut earliest = i64::MAX;
     for deletion in deletions.iter().rev() {
         let Deletion { revision, count, first } = deletion;
-        let before = deletion.before(cluster).await?;
+        let before = deletion.before(&history);
         earliest = earliest.min(before);
         let ago = ago(",", *revision);
         let others = if *count > 1 { format!(" and {} more", count - 1) } else { String::new() };
         text.line(format!("  --to-revision={before} restores {}{others}{ago}", quote(first)));
     }
-    let causes = objects.causes(cluster).await?;
     if let Some((count, first)) = earlier {
-        earliest = causes.iter().filter_map(|cause| cause.before).fold(earliest, i64::min);
-        let before = first.before(cluster).await?.min(earliest);
+        let before = first.before(&history).min(earliest);
         text.line(format!("  --to-revision={before} also undoes the {count} earlier ones"));
     }
-    if !causes.is_empty() {
-        text.line("For Kubernetes, use one of these instead. They restore only what was deleted:");
-    }
-    for Cause { before, command } in causes {
-        let ago = before.map(|before| ago("   #", before + 1)).unwrap_or_default();
-        text.line(format!("  {}{ago}", command.unwrap_or_default()));
+    if history.removals.iter().any(|removal| removal.accident.is_some()) {
+        let now_ms = chrono::Utc::now().timestamp_millis();
+        text.line("For Kubernetes, undo an accident instead. That restores only what was deleted.");
+        accidents::print(&history.summaries(accidents::reach(cluster).await, now_ms), &mut text);
     }
     text.print();
     Err(Exit::Error(
@@ -105,7 +112,7 @@ async fn find(cluster: &Cluster, keys: &KeyRange) -> Outcome<(Deletions, i64)> {
             filters: vec![FilterType::Noput.into()],
             ..WatchCreateRequest::default()
         };
-        let on_event = |event: &Event| add(&mut deletions, keys, event, oldest);
+        let on_event = |event: &Event| add(&mut deletions, event, oldest);
         match replay::read(cluster, request, newest, on_event).await {
             ReplayEnd::Complete | ReplayEnd::TimedOut => return Ok((deletions, oldest)),
             // The next watch delivers the retained events again.
@@ -119,11 +126,13 @@ async fn find(cluster: &Cluster, keys: &KeyRange) -> Outcome<(Deletions, i64)> {
     }
 }
 
-fn add(found: &mut Deletions, keys: &KeyRange, event: &Event, oldest: i64) {
-    let Deletions { listed: deletions, earlier, objects } = found;
+fn add(found: &mut Deletions, event: &Event, oldest: i64) {
+    let Deletions { listed: deletions, earlier, etcd_prefix } = found;
     // The state before the oldest revision is gone.
     let Some(kv) = event.kv.as_ref().filter(|kv| kv.mod_revision > oldest) else { return };
-    objects.add(&keys.key, &kv.key, kv.mod_revision);
+    if etcd_prefix.is_none() {
+        *etcd_prefix = Key::infer(&kv.key, &[]).map(|key| key.prefix.into());
+    }
     match deletions.back_mut().filter(|last| last.revision == kv.mod_revision) {
         Some(last) => last.count += 1,
         None => deletions.push_back(Deletion {

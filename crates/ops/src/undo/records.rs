@@ -20,6 +20,33 @@ pub trait RecordSource {
 
     /// The newest revision before `revision` that can be scanned.
     fn revision_before(&self, revision: i64) -> Option<i64>;
+
+    /// The unbroken history around `revision`.
+    ///
+    /// # Errors
+    /// The source does not have that state.
+    fn span(&self, revision: i64) -> Result<RecordSpan, ArchiveFailure>;
+
+    /// Passes only the changes after one revision of a span, up to another, to `sink`.
+    ///
+    /// # Errors
+    /// The source is unreadable.
+    fn changes(
+        &self,
+        after: i64,
+        last: i64,
+        sink: &mut dyn RecordSink,
+    ) -> Result<(), ArchiveFailure>;
+}
+
+/// Revisions between which a source has every change.
+pub struct RecordSpan {
+    /// The first state.
+    pub oldest: i64,
+    /// The last state.
+    pub newest: i64,
+    /// Revisions in order, each with the Unix milliseconds by which it was written, if known.
+    pub times: Vec<(i64, i64)>,
 }
 
 /// Receives the changes of a scan.

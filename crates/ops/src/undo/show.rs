@@ -19,7 +19,8 @@ Warning: these are Kubernetes' keys, and a plain undo writes them back as they w
   - A wide prefix also reverts other namespaces, and the allocators of node ports and cluster IPs.
   - The garbage collector may delete dependents again, unless you stop kube-controller-manager.
   - Objects share a revision, so a controller may miss some of them until it is restarted.
-`rusd undo --namespace=NAME` avoids all this; add --object=RESOURCE/NAME for one object.";
+Plain `rusd undo` lists commands that avoid all this. To revert a change of one object, use
+`rusd undo --namespace=NAME --object=RESOURCE/NAME`.";
 
 #[derive(Serialize)]
 struct PlanJson<'a> {

@@ -168,6 +168,17 @@ pub async fn times(cluster: &Cluster) -> Vec<RevisionTimes> {
     }
 }
 
+/// Revisions, each with the Unix milliseconds by which it was written. Empty on etcd.
+pub async fn clock(cluster: &Cluster) -> Vec<(i64, i64)> {
+    let longest = times(cluster).await.into_iter().max_by_key(|times| times.revisions.len());
+    let Some(times) = longest else { return Vec::new() };
+    let now_ms = Utc::now().timestamp_millis();
+    let samples = times.revisions.into_iter().chain([(0.0, i64::MAX)]);
+    samples
+        .map(|(age, revision)| (revision, now_ms.saturating_sub((age * 1000.0) as i64)))
+        .collect()
+}
+
 async fn fetch_times(cluster: &Cluster, endpoint: &str) -> io::Result<Option<RevisionTimes>> {
     let mut stream = cluster.client.dial_http_at(endpoint).await?;
     Ok(read(&http_get(&mut stream, TIMES_PATH).await?.text))

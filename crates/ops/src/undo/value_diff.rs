@@ -32,6 +32,9 @@ pub struct DiffOptions {
 }
 
 impl DiffOptions {
+    /// All lines, without the contents of Secrets.
+    pub const WHOLE: Self = Self { max_lines: usize::MAX, hex: false, secrets: false };
+
     pub fn read(flags: &Flags) -> Outcome<Self> {
         let Ok(lines) = usize::try_from(flags.int("lines")) else {
             return fail(

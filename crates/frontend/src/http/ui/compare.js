@@ -19,7 +19,12 @@ const LINES_MAX = 400;
  */
 export async function compare(name, old, now, { mode, isRevealed }) {
 	const encode = (/** @type {State | null} */ state) => (state ? toBase64(state.value) : "");
-	const { yaml, is_secret } = await query("compare", { key: toBase64(name), old: encode(old), value: encode(now), secrets: isRevealed });
+	const { yaml, is_secret, undo } = await query("compare", {
+		key: toBase64(name),
+		old: encode(old),
+		value: encode(now),
+		secrets: isRevealed,
+	});
 	const isHidden = is_secret && !isRevealed;
 	if (isHidden && !yaml) return { changes: [], summary: "secret: diff hidden until the value is revealed", isHidden };
 	const isDecoded = yaml && (isHidden || mode === "Formatted");
@@ -28,7 +33,16 @@ export async function compare(name, old, now, { mode, isRevealed }) {
 	const changes = diff(lines(old, "old"), lines(now, "new"));
 	const amount = (/** @type {string} */ wanted) => changes.filter(({ sign }) => sign === wanted).length;
 	const summary = changes.length ? `${plural(amount("+"), "line")} added, ${count(amount("-"))} removed` : explainEmptyDiff(old, now);
-	return { changes, summary, isHidden, manager: yaml?.manager && visible(yaml.manager) };
+	const isStatusOnly = Boolean(yaml) && withoutStatus(yaml.old) === withoutStatus(yaml.new);
+	return { changes, summary, isHidden, isStatusOnly, undo, manager: yaml?.manager && visible(yaml.manager) };
+}
+
+/** @param {string} yaml */
+function withoutStatus(yaml) {
+	return yaml
+		.split(/^(?=\S)/m)
+		.filter((field) => !field.startsWith("status:"))
+		.join("");
 }
 
 /** @param {State | null} old @param {State | null} now */

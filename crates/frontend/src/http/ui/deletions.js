@@ -1,13 +1,12 @@
 // @ts-check
-// Deletions view: what is deleted and still in the history, grouped by Kubernetes namespace or else
-// by folder, with the commands that bring it back.
+// Deletions view: Kubernetes' accidents, and then all that is deleted and still in the history, by
+// namespace or else by folder. Each comes with the command that brings it back.
 
 import { query, RpcError } from "./api.js";
-import { escapeBytes, fromBase64, fromText, parentLength, shellWord, toBase64, unescapeBytes, visible } from "./bytes.js";
+import { escapeBytes, fromBase64, parentLength, shellWord, toBase64, unescapeBytes, visible } from "./bytes.js";
 import { button, command, field, heading, note, quiet, submitted } from "./components.js";
 import { h } from "./dom.js";
 import { count, plural } from "./format.js";
-import { addPreviews } from "./preview.js";
 import { link } from "./route.js";
 import { revisionTimes, when } from "./times.js";
 
@@ -15,9 +14,13 @@ import { revisionTimes, when } from "./times.js";
 const STEP = 20;
 /** Keys listed when the user opens one folder. */
 const MAX_LISTED = 500;
+/** Finding accidents reads the whole history, so it is not repeated at each poll. */
+const ACCIDENTS_MILLIS = 15_000;
+const MAX_ETCD_PREFIXES = 5;
 
 /**
  * @typedef {{ etcd_prefix: string, group: string, resource: string, namespace: string | null, is_namespace: boolean }} Resource
+ * @typedef {{ title: string, details: string[], terminating: number, command: string }} Accident
  * @typedef {{ key: string, revision: number }} DeletedKey
  * @typedef {{ name: string, kubernetes: Resource | null, count: number, first_revision: number, last_revision: number, keys: DeletedKey[] }} Folder
  */
@@ -31,21 +34,29 @@ export function deletions(page, params) {
 	/** @type {RevisionTime[]} */
 	let times = [];
 	let shown = STEP;
-	/** @type {Map<string, KeyRow>} */
-	let namespaces = new Map();
+	/** @type {{ accidents: Accident[], is_partial: boolean }[]} */
+	let lists = [];
+	let listedAt = 0;
 
 	return {
 		title: "Deletions",
 		async load() {
 			const request = { prefix: toBase64(prefix), keys_per_folder: isDetailed ? MAX_LISTED : 0 };
 			const response = await query("deletions", request);
-			[namespaces, times] = await Promise.all([readNamespaces(response.folders), revisionTimes()]);
+			times = await revisionTimes();
+			if (Date.now() - listedAt > ACCIDENTS_MILLIS) {
+				lists = await readAccidents(response.folders, times);
+				listedAt = Date.now();
+			}
 			data = response;
 		},
 		draw() {
 			const groups = [...grouped(data?.folders ?? [])];
 			return [
 				heading("Recent deletions"),
+				lists.some((list) => list.is_partial) && note("warn", "The history is too long to list all accidents here. Run rusd undo."),
+				...lists.flatMap((list) => list.accidents).map(accident),
+				groups.some(([, [folder]]) => folder.kubernetes) && quiet("All deletions follow, also the routine ones of controllers."),
 				h(
 					"form",
 					{
@@ -79,8 +90,7 @@ export function deletions(page, params) {
 				? `Namespace ${visible(kubernetes.namespace)}`
 				: "Cluster-scoped objects"
 			: escapeBytes(fromBase64(name)) || "Keys without a folder";
-		const state = kubernetes?.is_namespace ? "deleted" : namespaceState(namespaces.get(id), last);
-		const undo = undoGroup(folders, state);
+		const undo = !kubernetes && undoFolder(folders[0]);
 		const kinds = folders.map((folder) => folder.kubernetes && `${visible(resourceName(folder.kubernetes))} ${count(folder.count)}`);
 		return h(
 			"section",
@@ -88,7 +98,7 @@ export function deletions(page, params) {
 			h(
 				"div",
 				{ class: "title" },
-				h("h2", {}, title, state && h("span", { class: "badge gone" }, state)),
+				h("h2", {}, title),
 				h(
 					"span",
 					{ class: "quiet" },
@@ -100,12 +110,12 @@ export function deletions(page, params) {
 			undo && [command(undo.text), quiet(undo.effect)],
 			h(
 				"details",
-				{ open: isDetailed || !undo },
+				{ open: isDetailed || !(undo || kubernetes) },
 				h("summary", {}, kubernetes ? "Objects" : "Keys"),
 				h(
 					"ul",
 					{},
-					folders.flatMap((folder) => rows(folder, !state || state === "recreated")),
+					folders.flatMap((folder) => rows(folder, !kubernetes?.is_namespace)),
 				),
 			),
 		);
@@ -142,45 +152,36 @@ function grouped(folders) {
 	return groups;
 }
 
-/** Reads each group's Namespace as it is now, if the user may. @param {Folder[]} folders */
-async function readNamespaces(folders) {
-	/** @type {Map<string, KeyRow>} */
-	const rows = new Map();
-	for (const [id, [{ kubernetes }]] of grouped(folders)) {
-		if (kubernetes?.namespace) rows.set(id, { key: fromText(`${kubernetes.etcd_prefix}namespaces/${kubernetes.namespace}`), bytes: 0 });
-	}
-	await addPreviews([...rows.values()]).catch((error) => {
-		if (!(error instanceof RpcError && error.isDenied)) throw error;
-	});
-	return rows;
+/** Lists the accidents under each API server's prefix that the user may read. @param {Folder[]} folders @param {RevisionTime[]} times */
+function readAccidents(folders, times) {
+	const prefixes = new Set(["/registry/", ...folders.flatMap(({ kubernetes }) => kubernetes?.etcd_prefix ?? [])]);
+	const ages = times.map(({ revision, time }) => [revision, Math.max(0, Math.round(Date.now() - time))]);
+	const read = (/** @type {string} */ etcd_prefix) =>
+		query("accidents", { etcd_prefix, ages }).catch((error) => {
+			if (!(error instanceof RpcError && error.isDenied)) throw error;
+			return { accidents: [], is_partial: false };
+		});
+	return Promise.all([...prefixes].slice(0, MAX_ETCD_PREFIXES).map(read));
 }
 
-/**
- * Empty unless the objects went with their namespace.
- * @param {KeyRow | undefined} namespace @param {number} last the revision of the last deletion in it
- */
-function namespaceState(namespace, last) {
-	const now = namespace?.preview;
-	if (now === null) return "deleted";
-	if (now?.is_terminating) return "terminating";
-	return now && now.created > last ? "recreated" : "";
+/** @param {Accident} found */
+function accident(found) {
+	const title = `Accident: ${visible(found.title)}`;
+	return h(
+		"section",
+		{ key: found.command, class: "panel deleted", "aria-label": title },
+		h("div", { class: "title" }, h("h2", {}, title, found.terminating > 0 && h("span", { class: "badge gone" }, "terminating"))),
+		found.details.map((line) => quiet(visible(line))),
+		command(found.command),
+	);
 }
 
-/** The command for a whole group, if there is one. @param {Folder[]} folders @param {string} state */
-function undoGroup(folders, state) {
-	const { kubernetes, name, keys, count: total } = folders[0];
-	// Kubernetes marks an object before it deletes it, so `undo` must find the revision.
-	if (kubernetes && state)
-		return { text: undoIn(kubernetes), effect: "Restores the namespace with its objects, but not the data on its volumes." };
-	const single = folders.length === 1 && total === 1 && undoKey(kubernetes, keys[0]);
-	if (single) return { text: single, effect: kubernetes ? "Restores the object with its dependents." : "Restores the key." };
-	const revision = Math.min(...folders.map((folder) => folder.first_revision)) - 1;
-	if (kubernetes?.namespace) {
-		const effect =
-			"Restores what the namespace has lost since that revision. An object that was created later, or was terminating then, needs its own command below.";
-		return { text: `${undoIn(kubernetes)} --to-revision=${revision}`, effect };
-	}
-	const prefix = !kubernetes && name && shellWord(fromBase64(name));
+/** The command for a whole folder of plain keys, if there is one. @param {Folder} folder */
+function undoFolder({ name, keys, count: total, first_revision }) {
+	const single = total === 1 && undoKey(null, keys[0]);
+	if (single) return { text: single, effect: "Restores the key." };
+	const revision = first_revision - 1;
+	const prefix = name && shellWord(fromBase64(name));
 	if (!prefix) return null;
 	return {
 		text: `rusd undo --prefix=${prefix} --to-revision=${revision}`,
@@ -220,7 +221,7 @@ function footer(compacted) {
 		"Each command shows its plan and asks before it writes. Point it at a voting member with etcdctl's endpoint and TLS flags. ",
 		"Keys that exist again are left out, and so are Kubernetes' events, leases and allocators. ",
 		compacted > 0 && [
-			`Deletions up to revision ${count(compacted)} are compacted: restore them with `,
+			`Deletions up to revision ${count(compacted)} are compacted: rusd undo lists and restores them from a local backup, or with `,
 			h("code", {}, "--backup"),
 			" or ",
 			h("code", {}, "--snapshot"),

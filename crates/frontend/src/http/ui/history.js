@@ -5,7 +5,7 @@
 import { query, RpcError } from "./api.js";
 import { toBase64 } from "./bytes.js";
 import { compare, drawDiff } from "./compare.js";
-import { button, note, quiet, section, submitted } from "./components.js";
+import { button, command, note, quiet, section, submitted } from "./components.js";
 import { h } from "./dom.js";
 import { count, size } from "./format.js";
 import { link } from "./route.js";
@@ -14,6 +14,8 @@ import { revisionTimes, timeOf, when } from "./times.js";
 
 /** Number of diffs loaded at a time. */
 const STEP = 5;
+/** How many hidden changes one load may pass over. */
+const MAX_SKIPPED = 200;
 
 /**
  * A change of the key. `bytes` and `state` are null for a deletion.
@@ -32,6 +34,7 @@ export function history(page, name, newest, display, reveal) {
 	/** @type {RevisionTime[]} */
 	let times = [];
 	let shown = STEP;
+	let hidesStatus = false;
 	/** The versions that the user compares. @type {{ from: Version, to: Version, comparison?: Comparison } | null} */
 	let pair = null;
 	/** Loads run one after the other, so that the last one sees the final display settings. */
@@ -106,6 +109,34 @@ export function history(page, name, newest, display, reveal) {
 		if (pair) pair.comparison ??= await compare(name, await read(pair.from), await read(pair.to), display);
 	}
 
+	function visible() {
+		return entries()
+			.slice(0, shown)
+			.filter(({ comparison }) => !(hidesStatus && comparison?.isStatusOnly));
+	}
+
+	/** Loads earlier changes until this many are visible. @param {number} wanted */
+	async function fill(wanted) {
+		const limit = shown + MAX_SKIPPED;
+		while (visible().length < wanted && shown < limit && (hasMore || shown < entries().length)) {
+			shown += STEP;
+			await loadDiffs();
+		}
+	}
+
+	function statusFilter() {
+		const onchange = () => {
+			hidesStatus = !hidesStatus;
+			enqueue(() => fill(STEP));
+		};
+		return h(
+			"label",
+			{ key: "filter" },
+			h("input", { type: "checkbox", checked: hidesStatus, onchange }),
+			" Hide changes of status alone",
+		);
+	}
+
 	function redo() {
 		for (const compared of [...versions, pair]) delete compared?.comparison;
 		return loadDiffs();
@@ -114,17 +145,15 @@ export function history(page, name, newest, display, reveal) {
 	/** @param {boolean} offersReveal whether the page has no other button for it */
 	function draw(offersReveal) {
 		const all = entries();
-		const earlier = () => {
-			shown += STEP;
-			enqueue(loadDiffs);
-		};
+		const earlier = () => enqueue(() => fill(visible().length + STEP));
 		const isComplete = !hasMore && shown >= all.length;
 		const isHidden = [...versions, pair].some((compared) => compared?.comparison?.isHidden);
 		return section(
 			"History",
 			isHidden && offersReveal && note("plain", "Secret values hidden. ", button("Reveal", reveal)),
 			versions.length > 1 && picker(),
-			h("ol", { class: "history" }, all.slice(0, shown).map(entry)),
+			(hidesStatus || versions.some(({ comparison }) => comparison?.isStatusOnly)) && statusFilter(),
+			h("ol", { class: "history" }, visible().map(entry)),
 			!isComplete && button(pending ? "Loading …" : "Load earlier revisions", earlier, { disabled: pending > 0 }),
 			isComplete && !pending && all.at(-1)?.state?.version !== "1" && quiet("Earlier revisions have been compacted."),
 		);
@@ -182,6 +211,11 @@ export function history(page, name, newest, display, reveal) {
 			h("h3", {}, anchor, " ", when(times, revision)),
 			quiet(details.filter(Boolean).join(" · ")),
 			drawDiff(comparison, `Diff at revision ${revision}`),
+			comparison?.undo &&
+				!comparison.isStatusOnly && [
+					quiet("To return to the state before this change:"),
+					command(`${comparison.undo} --to-revision=${revision - 1}`),
+				],
 		);
 	}
 }

@@ -82,7 +82,7 @@ interface Layout {
 }
 /** `~` stands for elided lines. */
 type Change = { sign: " " | "+" | "-" | "~"; text: string };
-type Comparison = { changes: Change[]; summary: string; isHidden: boolean; manager?: string };
+type Comparison = { changes: Change[]; summary: string; isHidden: boolean; manager?: string; isStatusOnly?: boolean; undo?: string };
 /** How the user wants to see values. */
 type Display = { mode: "Formatted" | "Text" | "Hex"; isRevealed: boolean; hasManagedFields: boolean };
 /** A revision that was current at a time, in milliseconds since 1970. */

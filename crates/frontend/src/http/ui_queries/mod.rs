@@ -3,7 +3,7 @@
 //!
 //! | query | returns | requires |
 //! |---|---|---|
-//! | `folder`, `deletions` | what is below a prefix | read permission for the whole prefix |
+//! | `folder`, `deletions`, `accidents` | what is below a prefix | read permission for all of it |
 //! | `versions`, `previews` | a key's changes; what values are | read permission for the keys |
 //! | `decode`, `compare` | the bytes that were sent, as YAML | a user |
 //! | `startup` | the metrics of the first minute | a user |
@@ -12,6 +12,7 @@
 //! Queries take turns on a blocking thread, so together they use at most one core, and clients'
 //! requests never wait for the decoder.
 
+mod accidents;
 mod deletions;
 mod keys;
 mod member;
@@ -107,6 +108,7 @@ impl Queries {
             "folder" => self.read::<keys::Folder>(&user, body).await,
             "versions" => self.read::<keys::Versions>(&user, body).await,
             "deletions" => self.read::<deletions::Deletions>(&user, body).await,
+            "accidents" => self.read::<accidents::Accidents>(&user, body).await,
             "previews" => self.read::<objects::Previews>(&user, body).await,
             "decode" => self.worker.run(move || Ok(objects::decode(&parse(body)?))).await,
             "compare" => self.worker.run(move || Ok(objects::compare(&parse(body)?))).await,

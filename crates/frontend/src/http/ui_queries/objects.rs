@@ -51,8 +51,12 @@ pub fn decode(request: &Values) -> Value {
 pub fn compare(request: &Values) -> Value {
     let Values { key: Base64(key), value: Base64(value), old: Base64(old), .. } = request;
     let yaml = request.view().compare(key, old, value);
+    // `--namespace` restores, but does not revert.
+    let object = rusd_kube::Key::infer(key, value)
+        .filter(|key| yaml.is_some() && key.directory != "namespaces" && !key.is_transient());
     json!({
         "is_secret": rusd_kube::is_secret(key, old) || rusd_kube::is_secret(key, value),
+        "undo": object.map(|key| rusd_kube::accidents::undo_command(&key)),
         "yaml": yaml.map(|yaml| json!({"old": yaml.old, "new": yaml.new, "manager": yaml.manager})),
     })
 }

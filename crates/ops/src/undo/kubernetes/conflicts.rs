@@ -125,15 +125,26 @@ impl Surroundings {
     /// What has become of a claim's volume. The claim is restored in any case: without it, a
     /// StatefulSet would start on a new, empty volume.
     pub fn volume_problem(&self, claim: &Object) -> Option<String> {
+        self.volume_fate(claim).map(|(fate, _)| fate)
+    }
+
+    /// The same, only if the claim can't get its volume back.
+    pub fn lost_volume(&self, claim: &Object) -> Option<String> {
+        let (fate, is_lost) = self.volume_fate(claim)?;
+        is_lost.then(|| format!("it is Lost: {fate}"))
+    }
+
+    fn volume_fate(&self, claim: &Object) -> Option<(String, bool)> {
         let name = claim.is(&["persistentvolumeclaims"]).then(|| spec_field(claim, "volumeName"));
         let name = name.filter(|name| !name.is_empty())?;
         let volume = self.get("persistentvolumes", &name).filter(|volume| !volume.is_terminating);
         let fields = volume.map(Object::decode).unwrap_or_default();
         let holder = &fields["spec"]["claimRef"];
         let policy = string(&fields["spec"]["persistentVolumeReclaimPolicy"]);
+        let is_taken = !["", &claim.uid[..]].contains(&string(&holder["uid"]));
         let fate = if volume.is_none() {
             "was deleted. The claim stays unbound until a volume of that name is created".into()
-        } else if !["", &claim.uid[..]].contains(&string(&holder["uid"])) {
+        } else if is_taken {
             let namespace = string(&holder["namespace"]);
             format!("is now bound to the claim {namespace}/{}", string(&holder["name"]))
         } else if matches!(policy, "Delete" | "Recycle") {
@@ -144,12 +155,13 @@ impl Surroundings {
         } else {
             "was released, but retained, and can be bound again".into()
         };
-        Some(format!("its volume {name} {fate}"))
+        Some((format!("its volume {name} {fate}"), volume.is_none() || is_taken))
     }
 
     /// Says so if the node of a pod is gone, and no controller will replace the pod.
     pub fn node_problem(&self, pod: &Object) -> Option<String> {
-        let name = (pod.is(&["pods"]) && !pod.is_derived()).then(|| spec_field(pod, "nodeName"))?;
+        let is_pinned = pod.is(&["pods"]) && super::intent::names_its_node(&pod.decode());
+        let name = (is_pinned && !pod.is_derived()).then(|| spec_field(pod, "nodeName"))?;
         (!name.is_empty() && self.get("minions", &name).is_none()).then(|| {
             format!(
                 "its node {name} is missing, so Kubernetes will delete it again. A manifest from \
@@ -159,7 +171,7 @@ impl Surroundings {
     }
 }
 
-fn spec_field(object: &Object, name: &str) -> String {
+pub fn spec_field(object: &Object, name: &str) -> String {
     string(&object.decode()["spec"][name]).into()
 }
 

@@ -2,10 +2,12 @@
 
 use super::live;
 use super::object::{Object, OwnerReference, plural};
-use super::request::Request;
+use super::request::{Request, excludes};
+use super::scope::Scope;
 use crate::undo::cluster::Cluster;
 use crate::undo::past::Past;
 use crate::undo::write::read_current;
+use rusd_ctl::args::text;
 use rusd_ctl::exit::{FAILED, Outcome, fail};
 use rusd_ctl::native::USAGE_ERROR;
 use rusd_kube::Key;
@@ -18,19 +20,20 @@ const COLLECTOR_OBSERVATION: Duration = Duration::from_secs(2);
 /// An object is identified by its index in `objects`.
 pub struct Graph {
     pub revision: i64,
-    /// The objects of the namespace and the cluster-scoped ones, oldest first.
+    /// The objects of the affected namespaces and the cluster-scoped ones, oldest first.
     pub objects: Vec<Object>,
     /// Each object's owners. The garbage collector deletes it when all are gone.
     pub owners: Vec<Vec<usize>>,
     /// What an object is deleted with, although it has no owner reference: the definition of a
     /// custom resource, the Service of Endpoints, the ServiceAccount of a token.
     pub parent: Vec<Option<usize>>,
-    /// The Namespace or the object that was asked for.
+    /// The Namespace or the object that was asked for, or the first of the accident.
     pub root: usize,
-    /// The root, its contents and their dependents, each after what it depends on.
+    /// The root, its contents, its accident and their dependents, each after what it depends on.
     pub selected: Vec<usize>,
     /// Dependents that need a command of their own.
     pub excluded: Vec<usize>,
+    pub scope: Scope,
 }
 
 impl Graph {
@@ -38,35 +41,54 @@ impl Graph {
         past: &Past,
         cluster: Option<&Cluster>,
         request: &Request,
-        root: &str,
+        scope: Scope,
     ) -> Outcome<Self> {
-        let graph = Self::read_once(past, cluster, request, root).await?;
+        let graph = Self::read_once(past, cluster, request, &scope).await?;
         // The dependents that a cluster-scoped object still has are not read, so none can be saved.
-        if request.namespace.is_none() && cluster.is_some() && !request.controllers_stopped {
+        if graph.has_global_owner(request) && cluster.is_some() && !request.controllers_stopped {
             tokio::time::sleep(COLLECTOR_OBSERVATION).await;
-            let later = Self::read_once(past, cluster, request, root).await?;
+            let later = Self::read_once(past, cluster, request, &scope).await?;
             if later.selected.len() > graph.selected.len() {
                 let message =
                     "Kubernetes is still deleting the dependents. Wait until they are gone";
                 return fail(FAILED, message);
             }
         }
-        Ok(graph)
+        let matches =
+            |pattern| graph.selected.iter().any(|at| excludes(pattern, &graph.objects[*at]));
+        if let Some(pattern) = request.exclusions.iter().find(|pattern| !matches(pattern)) {
+            return fail(USAGE_ERROR, format!("--exclude={pattern} matches no object of the plan"));
+        }
+        Ok(Self { scope: Scope { states: Default::default(), ..scope }, ..graph })
+    }
+
+    fn has_global_owner(&self, request: &Request) -> bool {
+        let mut owners = self.selected.iter().flat_map(|index| self.dependencies(*index));
+        request.namespace.is_none()
+            && (request.object.is_some() || owners.any(|at| self.objects[at].namespace.is_none()))
     }
 
     async fn read_once(
         past: &Past,
         cluster: Option<&Cluster>,
         request: &Request,
-        root: &str,
+        scope: &Scope,
     ) -> Outcome<Self> {
         let prefix = &request.prefix;
         let namespace = request.namespace.as_deref();
+        let root = &scope.root[..];
+        let keys = scope.members.iter().filter_map(|key| Key::parse(prefix, key));
+        let keys = Vec::from_iter(keys);
+        let deleted = keys.iter().filter(|key| key.directory == "namespaces").map(|key| key.name);
+        let whole: HashSet<&str> =
+            deleted.chain(namespace.filter(|_| request.object.is_none())).collect();
+        let mut affected = whole.clone();
+        affected.extend(keys.iter().filter_map(|key| key.namespace).chain(namespace));
         // A cluster-scoped object can have dependents anywhere. Read only those that were deleted.
         let mut survivors = HashSet::new();
         if let (None, Some(cluster)) = (namespace, cluster) {
             // Manifests are applied once a terminating root is gone, with all its dependents.
-            let now = read_current(cluster, &[root.as_bytes()]).await?;
+            let now = read_current(cluster, &[root]).await?;
             if request.output.is_none() || !now.iter().flatten().any(live::may_be_marked) {
                 survivors = live::survivors(cluster, prefix, past.revision).await?;
             }
@@ -74,35 +96,38 @@ impl Graph {
         let wanted = |bytes: &[u8]| match Key::parse(prefix, bytes) {
             Some(key) if key.is_transient() => false,
             Some(Key { namespace: None, .. }) => true,
-            Some(_) if namespace.is_none() => !survivors.contains(bytes),
-            Some(key) => key.namespace == namespace,
+            Some(Key { namespace: Some(name), .. }) if affected.contains(name) => true,
+            Some(_) => namespace.is_none() && !survivors.contains(bytes),
             None => false,
         };
-        if !wanted(root.as_bytes()) {
+        if !wanted(root) {
             return fail(USAGE_ERROR, "events, leases and allocators are never restored");
         }
-        let records = past.read(cluster, prefix, namespace, &wanted).await?;
+        let is_missing = |key: &[u8]| wanted(key) && !scope.states.contains_key(key);
+        let only = namespace.filter(|_| affected.len() == 1);
+        let mut records = past.read(cluster, prefix, only, &is_missing).await?;
+        records.extend(scope.states.values().cloned());
         let mut objects: Vec<Object> = records
             .into_iter()
             .filter_map(|kv| Object::parse(prefix, kv))
             .filter(|object| object.kv.lease == 0 && !object.is_leader_lease)
             .collect();
         objects.sort_by_key(|object| object.kv.create_revision);
-        let fault = match objects.iter().position(|object| object.kv.key == root.as_bytes()) {
+        let fault = match objects.iter().position(|object| object.kv.key == root) {
             Some(root) if !objects[root].is_terminating => {
                 let mut graph = Self::link(objects, root, past.revision);
-                graph.select(request.object.is_none());
+                graph.select(&whole, scope);
                 return Ok(graph);
             }
             Some(root) => format!("{} was already Terminating", objects[root]),
-            None => format!("there is no object {root} to restore"),
+            None => format!("there is no object {} to restore", text(root)),
         };
         fail(
             FAILED,
             format!(
                 "{fault} at {}. Without a revision or a time, undo finds the moment before the \
                  deletion began",
-                past.described
+                past.described()
             ),
         )
     }
@@ -140,7 +165,16 @@ impl Graph {
             };
             parent.push(found.copied());
         }
-        Self { revision, objects, owners, parent, root, selected: Vec::new(), excluded: Vec::new() }
+        Self {
+            revision,
+            objects,
+            owners,
+            parent,
+            root,
+            selected: Vec::new(),
+            excluded: Vec::new(),
+            scope: Scope::default(),
+        }
     }
 
     /// An object's owners and its parent.
@@ -150,22 +184,25 @@ impl Graph {
 
     /// Sorts topologically, by the reverse postorder of a depth-first search. Owner references may
     /// form cycles and long chains.
-    fn select(&mut self, is_whole_namespace: bool) {
+    fn select(&mut self, whole: &HashSet<&str>, scope: &Scope) {
         let mut dependents = vec![Vec::new(); self.objects.len()];
         let mut stack = vec![(self.root, false)];
         for (index, object) in self.objects.iter().enumerate() {
             for dependency in self.dependencies(index) {
                 dependents[dependency].push(index);
             }
-            if is_whole_namespace && object.namespace.is_some() {
+            if scope.members.contains(&object.kv.key)
+                || object.namespace.as_deref().is_some_and(|name| whole.contains(name))
+            {
                 stack.push((index, false));
             }
         }
         let mut seen = HashSet::new();
         while let Some((index, is_finished)) = stack.pop() {
             // Another namespace would return without its contents, a volume without its data.
-            let is_excluded =
-                index != self.root && self.objects[index].is(&["namespaces", "persistentvolumes"]);
+            let is_excluded = index != self.root
+                && !scope.members.contains(&self.objects[index].kv.key)
+                && self.objects[index].is(&["namespaces", "persistentvolumes"]);
             if is_finished {
                 self.selected.push(index);
             } else if is_excluded {

@@ -7,7 +7,7 @@ use crate::undo::deletion::is_marked;
 use crate::undo::write::read_current;
 use rusd_client::pb::{KeyValue, RangeRequest};
 use rusd_ctl::exit::Outcome;
-use rusd_kube::Encoding;
+use rusd_kube::{Encoding, Key};
 use std::collections::{BTreeSet, HashMap, HashSet};
 
 /// Values per page of a scan. Each may have more than 1 MiB.
@@ -43,22 +43,48 @@ pub async fn survivors(
     prefix: &str,
     revision: i64,
 ) -> Outcome<HashSet<Vec<u8>>> {
+    let mut survivors = HashSet::new();
+    visit_changed(cluster, prefix, revision, |kv| {
+        survivors.extend((kv.create_revision <= revision && !may_be_marked(&kv)).then_some(kv.key));
+    })
+    .await?;
+    Ok(survivors)
+}
+
+/// The keys of the marked objects that have changed since `revision`.
+pub async fn marked_since(cluster: &Cluster, prefix: &str, revision: i64) -> Outcome<Vec<Vec<u8>>> {
+    let mut marked = Vec::new();
+    let visit = |kv: KeyValue| marked.extend(is_marked(&kv.value).then_some(kv.key));
+    visit_changed(cluster, prefix, revision, visit).await?;
+    Ok(marked)
+}
+
+/// Visits all objects. Only those that have changed since `revision` come with their value.
+async fn visit_changed(
+    cluster: &Cluster,
+    prefix: &str,
+    revision: i64,
+    mut visit: impl FnMut(KeyValue),
+) -> Outcome {
     let keys = KeyRange::prefixed(prefix.as_bytes());
     let mut pages = Pages::new(cluster, &keys, 0);
-    let mut survivors = HashSet::new();
     let mut changed = Vec::new();
     while pages.peek().await?.is_some() {
-        match pages.take().filter(|kv| kv.create_revision <= revision) {
+        let is_kept =
+            |kv: &KeyValue| Key::parse(prefix, &kv.key).is_some_and(|it| !it.is_transient());
+        match pages.take().filter(is_kept) {
             Some(kv) if kv.mod_revision > revision => changed.push(kv.key),
-            unchanged => survivors.extend(unchanged.map(|kv| kv.key)),
+            Some(kv) => visit(kv),
+            None => {}
         }
     }
     for batch in changed.chunks(DEFAULT_MAX_TXN_OPS) {
         let batch: Vec<&[u8]> = batch.iter().map(Vec::as_slice).collect();
-        let found = read_current(cluster, &batch).await?.into_iter().flatten();
-        survivors.extend(found.filter(|kv| !may_be_marked(kv)).map(|kv| kv.key));
+        for kv in read_current(cluster, &batch).await?.into_iter().flatten() {
+            visit(kv);
+        }
     }
-    Ok(survivors)
+    Ok(())
 }
 
 /// Passes the keys with a prefix to `visit`, until it returns false.

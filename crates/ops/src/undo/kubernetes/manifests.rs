@@ -2,8 +2,9 @@
 //! that refers to an old one is removed, and controllers recreate what they derive.
 
 use super::conflicts::address;
-use super::object::{ACCOUNT_UID, Object, items, string};
+use super::object::{ACCOUNT_UID, Object, items};
 use super::plan::{Action, Plan};
+use super::uid::JOB_LABELS;
 use rusd_ctl::exit::{FAILED, Outcome, fail};
 use serde_json::Value;
 use std::fs::Permissions;
@@ -27,7 +28,6 @@ const SERVER_ANNOTATIONS: &[&str] = &[
     "pv.kubernetes.io/bound-by-controller",
     ACCOUNT_UID,
 ];
-const JOB_LABELS: &[&str] = &["controller-uid", "batch.kubernetes.io/controller-uid"];
 
 /// Returns the YAML documents and their number. What gets none is taken out of the plan.
 pub fn render(plan: &mut Plan<'_>) -> (String, usize) {
@@ -38,18 +38,21 @@ pub fn render(plan: &mut Plan<'_>) -> (String, usize) {
     for index in indexes {
         let object = &graph.objects[index];
         let is_root = index == graph.root;
-        if !is_root && is_recreated(plan, index) {
+        if !is_root && is_recreated(object) {
             plan.actions[index] = Some(Action::Skip);
             continue;
         }
-        let mut fields =
-            plan.same(index).filter(|now| !now.is_terminating).unwrap_or(object).decode();
+        let mut fields = plan
+            .same(index)
+            .filter(|now| !now.is_terminating && plan.changed(index).is_none())
+            .unwrap_or(object)
+            .decode();
         if object.is_encrypted() {
             let reason = "it is encrypted at rest, so it can only be restored without --output";
             plan.decide(index, if is_root { Action::Blocked } else { Action::Skip }, reason);
         } else if fields.is_null() {
             plan.decide(index, Action::Blocked, "it cannot be decoded");
-        } else if !is_root && has_finished(object, &fields) {
+        } else if !is_root && rusd_kube::has_finished(&fields) {
             plan.decide(index, Action::Skip, "it had finished, and a manifest would run it again");
         } else {
             if rusd_kube::remove_unknown(&mut fields) > 0 {
@@ -92,12 +95,9 @@ fn rank(object: &Object) -> u8 {
     }
 }
 
-fn is_recreated(plan: &Plan<'_>, index: usize) -> bool {
-    let objects = &plan.graph.objects;
-    let object = &objects[index];
+fn is_recreated(object: &Object) -> bool {
     match &object.resource[..] {
-        "endpoints" => plan.graph.parent[index]
-            .is_some_and(|service| !objects[service].decode()["spec"]["selector"].is_null()),
+        "endpoints" => false,
         // An unchanged default account would only race with the one that Kubernetes creates.
         "serviceaccounts" if object.is_automatic() => {
             let fields = object.decode();
@@ -107,15 +107,6 @@ fn is_recreated(plan: &Plan<'_>, index: usize) -> bool {
         }
         _ => object.is_automatic(),
     }
-}
-
-fn has_finished(object: &Object, fields: &Value) -> bool {
-    let status = &fields["status"];
-    let is_final = |condition: &Value| {
-        matches!(string(&condition["type"]), "Complete" | "Failed") && condition["status"] == "True"
-    };
-    (object.is(&["jobs"]) && items(&status["conditions"]).iter().any(is_final))
-        || (object.is(&["pods"]) && matches!(string(&status["phase"]), "Succeeded" | "Failed"))
 }
 
 fn clean(plan: &Plan<'_>, object: &Object, fields: &mut Value) {

@@ -5,6 +5,19 @@ use rusd_kube::{Encoding, Key};
 use serde_json::Value;
 use std::fmt;
 
+pub use rusd_kube::{items, string};
+
+/// The resources that run programs.
+pub const WORKLOADS: &[&str] = &[
+    "cronjobs",
+    "daemonsets",
+    "deployments",
+    "jobs",
+    "pods",
+    "replicasets",
+    "replicationcontrollers",
+    "statefulsets",
+];
 /// The directory of CustomResourceDefinitions.
 pub const DEFINITIONS: &str = "apiextensions.k8s.io/customresourcedefinitions";
 /// The annotation that ties a token Secret to its ServiceAccount.
@@ -38,6 +51,7 @@ pub struct Object {
     pub references: Vec<OwnerReference>,
     /// The ServiceAccount of a token Secret.
     pub account_uid: String,
+    pub finalizers: Vec<String>,
     pub is_terminating: bool,
     pub is_leader_lease: bool,
 }
@@ -77,7 +91,8 @@ impl Object {
             uid: string(&metadata["uid"]).into(),
             references: items(&metadata["ownerReferences"]).iter().map(reference).collect(),
             account_uid: string(&metadata["annotations"][ACCOUNT_UID]).into(),
-            is_terminating: !metadata["deletionTimestamp"].is_null(),
+            finalizers: items(&metadata["finalizers"]).iter().map(|it| string(it).into()).collect(),
+            is_terminating: rusd_kube::is_marked(&head),
             is_leader_lease: !metadata["annotations"][LEADER].is_null(),
             resource,
             kv,
@@ -105,6 +120,24 @@ impl Object {
 
     pub fn is_controller(&self) -> bool {
         CONTROLLERS.contains(&&self.kind[..])
+    }
+
+    pub fn destructive_finalizers(&self) -> impl Iterator<Item = &str> {
+        self.finalizers.iter().map(String::as_str).filter(|name| rusd_kube::is_destructive(name))
+    }
+
+    /// Whether it is a pod whose outcome its Job has yet to count.
+    pub fn is_uncounted(&self) -> bool {
+        self.finalizers.iter().any(|name| name == "batch.kubernetes.io/job-tracking")
+    }
+
+    /// Whether kube-controller-manager is emptying it, in a pass that a cleared mark does not stop.
+    pub fn is_being_emptied(&self) -> bool {
+        let is_collected = |name: &String| matches!(&name[..], "foregroundDeletion" | "orphan");
+        self.is_terminating
+            && (self.is(&["namespaces"])
+                || self.is_encrypted()
+                || self.finalizers.iter().any(is_collected))
     }
 
     pub fn refers_to(&self, uid: &str) -> bool {
@@ -153,12 +186,4 @@ pub fn plural(name: &str) -> String {
         _ if name.ends_with('s') => name.into(),
         _ => format!("{name}s"),
     }
-}
-
-pub fn string(value: &Value) -> &str {
-    value.as_str().unwrap_or_default()
-}
-
-pub fn items(value: &Value) -> &[Value] {
-    value.as_array().map_or(&[], Vec::as_slice)
 }

@@ -1,14 +1,14 @@
 //! Decides what to do with each selected object, by comparing it with the cluster.
 
-use super::conflicts::Surroundings;
+use super::conflicts::{Surroundings, spec_field};
 use super::graph::Graph;
 use super::object::Object;
-use super::request::Request;
-use super::{live, uid};
+use super::request::{Request, excludes};
+use super::{intent, live, uid};
 use crate::undo::cluster::Cluster;
 use rusd_ctl::exit::{FAILED, Outcome, fail};
 use serde::Serialize;
-use std::collections::{BTreeSet, HashSet};
+use std::collections::{BTreeSet, HashMap, HashSet};
 use std::fmt;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
@@ -47,7 +47,9 @@ pub struct Plan<'a> {
     /// Whether a deleted object is encrypted, so that its owner references are unknown.
     pub has_hidden_references: bool,
     pub surroundings: Surroundings,
-    current: live::Objects,
+    pub current: live::Objects,
+    /// Objects that are left out on purpose, and so are their dependents.
+    omitted: HashSet<usize>,
 }
 
 impl<'a> Plan<'a> {
@@ -63,7 +65,9 @@ impl<'a> Plan<'a> {
             graph.selected.iter().flat_map(|index| graph.dependencies(*index).chain([*index]));
         let related = related.chain(encrypted.clone()).chain(graph.excluded.iter().copied());
         let keys = related.map(|index| objects[index].kv.key.clone());
+        let keys = keys.chain(graph.scope.marked.keys().cloned());
         let mut plan = Self {
+            omitted: HashSet::new(),
             graph,
             request,
             actions: vec![None; objects.len()],
@@ -78,18 +82,20 @@ impl<'a> Plan<'a> {
         for &index in &graph.selected {
             plan.actions[index] = Some(Action::Restore);
         }
-        for &index in &graph.selected {
+        let is_namespace = |index: &usize| objects[*index].is(&["namespaces"]);
+        let mut namespaces = HashMap::new();
+        for index in graph.selected.iter().copied().filter(is_namespace) {
+            plan.compare(index);
+            namespaces.insert(&objects[index].name, index);
+        }
+        for index in graph.selected.iter().copied().filter(|index| !is_namespace(index)) {
+            let namespace = objects[index].namespace.as_ref().and_then(|name| namespaces.get(name));
             plan.compare(index);
             if plan.restores(index) && request.output.is_none() {
-                plan.check_dependencies(index);
+                plan.check_dependencies(index, namespace.copied());
             }
             if plan.restores(index) && cluster.is_some() {
                 plan.check_surroundings(index);
-            }
-        }
-        if request.object.is_none() && plan.actions[graph.root] == Some(Action::Blocked) {
-            for index in plan.with(Action::Restore).collect::<Vec<_>>() {
-                plan.actions[index] = Some(Action::Skip);
             }
         }
         // While the collector is at work, it may be about to delete an encrypted dependent.
@@ -109,13 +115,43 @@ impl<'a> Plan<'a> {
     }
 
     /// The selected objects with this action, each after what it depends on.
-    pub fn with(&self, action: Action) -> impl Iterator<Item = usize> {
+    pub fn with(&self, action: Action) -> impl Iterator<Item = usize> + Clone {
         let selected = self.graph.selected.iter().copied();
         selected.filter(move |index| self.actions[*index] == Some(action))
     }
 
     pub fn restores(&self, index: usize) -> bool {
         self.actions[index] == Some(Action::Restore)
+    }
+
+    /// Whether an object still exists, and loses its deletion mark.
+    pub fn unmarks(&self, index: usize) -> bool {
+        self.restores(index) && self.same(index).is_some_and(|now| now.is_terminating)
+    }
+
+    /// The objects that keep their mark and await a finalizer, each with the command that saves it.
+    pub fn endangered(&self) -> Vec<(&Object, &String)> {
+        let saved = self.with(Action::Restore).filter(|_| self.request.output.is_none());
+        let saved: HashSet<_> = saved.map(|index| &self.graph.objects[index].kv.key).collect();
+        let marked = self.graph.scope.marked.iter().filter(|(key, _)| !saved.contains(key));
+        marked
+            .filter_map(|(key, command)| Some((self.current.get(key)?, command)))
+            .filter(|(now, _)| now.is_terminating && !now.is(&["pods"]))
+            .filter(|(now, _)| now.destructive_finalizers().next().is_some())
+            .collect()
+    }
+
+    /// The current state of the one object that was asked for, if it was changed and not deleted.
+    pub fn changed(&self, index: usize) -> Option<&Object> {
+        let old = &self.graph.objects[index];
+        self.same(index).filter(|now| {
+            index == self.graph.root
+                && self.request.object.is_some()
+                && !now.is_terminating
+                && now.kv.create_revision == old.kv.create_revision
+                && !self.graph.scope.was_removed
+                && intent::differs(old, now)
+        })
     }
 
     /// What is now stored under an object's key.
@@ -173,8 +209,69 @@ impl<'a> Plan<'a> {
         Ok(())
     }
 
+    /// Whether an object is not wanted back, with a reason unless that goes without saying.
+    fn omission(&self, index: usize) -> Option<Option<&'static str>> {
+        let Graph { objects, owners, parent, scope, root, .. } = self.graph;
+        let object = &objects[index];
+        let is_omitted = |other: &usize| self.omitted.contains(other);
+        let has_controller = object.references.iter().any(|owner| owner.is_controller);
+        let is_remade = match &object.resource[..] {
+            // Without this pod, its Job would do the work again.
+            "pods" if object.is_uncounted() => object.decode()["status"]["phase"] != "Succeeded",
+            "pods" if !object.is_derived() => {
+                has_controller && !rusd_kube::has_finished(&object.decode())
+            }
+            "pods" | "endpointslices" => object.is_derived(),
+            "endpoints" => parent[index]
+                .is_some_and(|service| !objects[service].decode()["spec"]["selector"].is_null()),
+            _ => false,
+        };
+        if self.request.exclusions.iter().any(|pattern| excludes(pattern, object)) {
+            Some(Some("it is excluded"))
+        } else if index == *root {
+            None
+        } else if is_remade
+            || (!owners[index].is_empty() && owners[index].iter().all(is_omitted))
+            || parent[index].iter().any(is_omitted)
+        {
+            Some(None)
+        } else {
+            let reason =
+                "its controller seems to have deleted it. If not, restore it with --object";
+            scope
+                .routine
+                .contains(&object.kv.key)
+                .then(|| (!object.is_automatic()).then_some(reason))
+        }
+    }
+
     fn compare(&mut self, index: usize) {
         let object = &self.graph.objects[index];
+        if self.same(index).is_none_or(|now| now.is_terminating)
+            && let Some(reason) = self.omission(index)
+        {
+            self.omitted.insert(index);
+            self.actions[index] = Some(Action::Skip);
+            if let Some(reason) = reason {
+                self.decide(index, Action::Skip, reason);
+            }
+            return;
+        }
+        if let Some(now) = self.changed(index) {
+            if let Some(why) =
+                intent::irreversible(object, now).filter(|_| self.request.output.is_none())
+            {
+                let reason = format!("it was changed, but {why}. Apply a manifest from --output");
+                self.decide(index, Action::Blocked, reason);
+            }
+            return;
+        }
+        // The kubelet goes on stopping a pod that has lost its mark.
+        let can_unmark = self.request.output.is_none()
+            && !object.is(&["pods"])
+            && self
+                .same(index)
+                .is_some_and(|now| self.request.controllers_stopped || !now.is_being_emptied());
         let is_minor = object.is_automatic() && index != self.graph.root;
         let refusal = if is_minor { Action::Skip } else { Action::Blocked };
         let is_same = self.same(index).is_some();
@@ -191,8 +288,8 @@ impl<'a> Plan<'a> {
                 self.decide(index, Action::Skip, "it was already being deleted at that revision");
             }
             None => {}
-            Some(true) if is_same && self.request.controllers_stopped && is_minor => {}
-            Some(true) if is_same && self.request.controllers_stopped => {
+            Some(true) if can_unmark && !is_hidden => {}
+            Some(true) if can_unmark => {
                 let reason = format!("{terminating}. Its old state replaces any later change");
                 self.decide(index, Action::Restore, reason);
             }
@@ -220,13 +317,18 @@ impl<'a> Plan<'a> {
         }
     }
 
-    fn check_dependencies(&mut self, index: usize) {
+    fn check_dependencies(&mut self, index: usize, namespace: Option<usize>) {
         let graph = self.graph;
         let object = &graph.objects[index];
         let owners = &graph.owners[index];
         let is_root = index == graph.root;
         let has_namespace = self.surroundings.has_active_namespace(object);
-        if !has_namespace && self.request.object.is_some() {
+        if !has_namespace && namespace.is_some_and(|namespace| !self.restores(namespace)) {
+            self.actions[index] = Some(Action::Skip);
+            self.omitted.insert(index);
+            return;
+        }
+        if !has_namespace && namespace.is_none() {
             let reason = "its namespace is deleted. Restore that, with --namespace alone";
             return self.decide(index, Action::Blocked, reason);
         }
@@ -270,18 +372,49 @@ impl<'a> Plan<'a> {
     fn check_surroundings(&mut self, index: usize) {
         let object = &self.graph.objects[index];
         let writes = self.request.output.is_none();
+        let is_gone = self.current(index).is_none();
         if let Some(reason) = self.surroundings.unreadable(object) {
+            self.decide(index, Action::Blocked, reason);
+        } else if writes && let Some(reason) = self.hazard(index) {
             self.decide(index, Action::Blocked, reason);
         } else if let Some(taken) = self.surroundings.taken_addresses(object) {
             let action = if writes { Action::Blocked } else { Action::Restore };
             self.decide(index, action, format!("{taken}. A manifest from --output gets a new one"));
-        } else if self.current(index).is_none()
+        } else if is_gone
             && let Some(reason) = self.surroundings.volume_problem(object)
+            && !self.graph.scope.members.contains(self.volume_key(object).as_bytes())
         {
             self.decide(index, Action::Restore, reason);
         } else if writes && let Some(reason) = self.surroundings.node_problem(object) {
             self.doomed.insert(index);
             self.decide(index, Action::Restore, reason);
+        }
+    }
+
+    fn volume_key(&self, claim: &Object) -> String {
+        format!("{}persistentvolumes/{}", self.request.prefix, spec_field(claim, "volumeName"))
+    }
+
+    /// Why it would do harm to write an object now.
+    fn hazard(&self, index: usize) -> Option<&'static str> {
+        let object = &self.graph.objects[index];
+        let is_dying =
+            |pod: &Object| pod.is_terminating && pod.is_uncounted() && pod.refers_to(&object.uid);
+        if object.is(&["jobs"])
+            && self.request.controllers_stopped
+            && self.current.values().any(is_dying)
+        {
+            Some("it would count its Terminating pods as failures. Start the controllers first")
+        } else if object.is(&["persistentvolumes"])
+            && self.request.object.is_none()
+            && self.current(index).is_none()
+            && spec_field(object, "persistentVolumeReclaimPolicy") == "Delete"
+        {
+            Some(
+                "its reclaim policy is Delete. If the data exists, restore it afterwards with --object",
+            )
+        } else {
+            intent::fresh(object).err().map(|_| "it cannot be decoded")
         }
     }
 

@@ -1,7 +1,7 @@
 //! The flags of a Kubernetes restore, and the key of the object that they name.
 
 use super::live;
-use super::object::{DEFINITIONS, items, plural, string};
+use super::object::{DEFINITIONS, Object, items, plural, string};
 use crate::undo::cli::KeyRange;
 use crate::undo::cluster::{Cluster, Pages};
 use crate::undo::plan::{Confirmation, RestoreOptions};
@@ -49,6 +49,13 @@ const RESOURCES: &[(&str, &str, Option<&str>)] = &[
 
 /// What the operator has asked for.
 pub struct Request {
+    /// The revisions of `--accident`.
+    pub accidents: Vec<i64>,
+    /// Whether a revision or a time is given.
+    pub has_revision: bool,
+    pub exclusions: Vec<String>,
+    pub wait: std::time::Duration,
+    pub allows_finalizers: bool,
     pub namespace: Option<String>,
     /// The resource as it was typed, and the name. `None` for the whole namespace.
     pub object: Option<(String, String)>,
@@ -62,20 +69,28 @@ pub struct Request {
     pub is_terminating: Option<bool>,
 }
 
-/// Whether the flags select Kubernetes objects rather than keys.
-pub fn is_requested(flags: &Flags) -> Outcome<bool> {
-    if flags.is_set("namespace") || flags.is_set("object") {
+const SELECTORS: &[&str] = &["accident", "namespace", "object"];
+const REVISION_FLAGS: &[&str] = &["to-revision", "before", "to-time"];
+
+/// Whether the command is about Kubernetes objects rather than keys.
+pub fn is_requested(call: &Invocation) -> Outcome<bool> {
+    let flags = &call.flags;
+    if any_set(flags, SELECTORS) {
         return Ok(true);
     }
-    let own = [
-        "etcd-prefix",
-        "snapshot",
-        "output",
-        "controllers-stopped",
-        "with-old-encryption",
-        "terminating",
-    ];
-    reject(flags, &own, "needs --namespace or --object").map(|()| false)
+    let why = "needs --namespace, --object or --accident";
+    reject(flags, &["output", "controllers-stopped", "with-old-encryption", "terminating"], why)?;
+    reject(flags, &["exclude", "wait", "allow-finalizers"], why)?;
+    // With --yes, a script would take the list for a restore.
+    let restores = any_set(flags, &["prefix", "from-key", "yes"]) || any_set(flags, REVISION_FLAGS);
+    if call.args.is_empty() && !restores {
+        return Ok(true);
+    }
+    reject(flags, &["etcd-prefix", "snapshot"], why).map(|()| false)
+}
+
+fn any_set(flags: &Flags, names: &[&str]) -> bool {
+    names.iter().any(|name| flags.is_set(name))
 }
 
 fn reject(flags: &Flags, names: &[&str], why: &str) -> Outcome {
@@ -89,7 +104,7 @@ impl Request {
     pub fn read(flags: &Flags, args: &[Arg]) -> Outcome<Self> {
         let for_keys =
             ["prefix", "from-key", "delete-new", "with-expired", "lines", "show-secrets"];
-        reject(flags, &for_keys, "is for keys, and conflicts with --namespace and --object")?;
+        reject(flags, &for_keys, "is for keys, not for Kubernetes objects")?;
         if let Some(arg) = args.first() {
             let message = "name an object as in --object=deployment/web";
             return fail(USAGE_ERROR, format!("unexpected argument {:?}: {message}", text(arg)));
@@ -114,15 +129,38 @@ impl Request {
             namespace = whole.map(|(_, name)| name);
         }
         if let Some(path) = given("output") {
-            let for_writes = ["dry-run", "controllers-stopped", "with-old-encryption"];
+            let for_writes = [
+                "dry-run",
+                "controllers-stopped",
+                "with-old-encryption",
+                "wait",
+                "allow-finalizers",
+            ];
             reject(flags, &for_writes, "conflicts with --output")?;
             if matches!(&path[..], "" | "-") {
                 return fail(USAGE_ERROR, "--output must be the name of a file");
             }
         }
+        let numbers = flags.list("accident").into_iter().map(|it| it.parse().unwrap_or(0));
+        let accidents: Vec<i64> = numbers.collect();
+        if flags.is_set("accident") {
+            reject(
+                flags,
+                &[&SELECTORS[1..], REVISION_FLAGS].concat(),
+                "conflicts with --accident",
+            )?;
+            if accidents.iter().min().is_none_or(|revision| *revision < 1) {
+                return fail(USAGE_ERROR, "--accident takes a number from the list of `rusd undo`");
+            }
+        }
         // The API server adds the first slash too.
         let prefix = format!("/{}/", flags.text("etcd-prefix").trim_matches('/'));
         Ok(Self {
+            accidents,
+            has_revision: any_set(flags, REVISION_FLAGS),
+            exclusions: flags.list("exclude"),
+            wait: flags.duration("wait"),
+            allows_finalizers: flags.bool("allow-finalizers"),
             namespace,
             object,
             prefix: prefix.replace("//", "/"),
@@ -134,18 +172,26 @@ impl Request {
         })
     }
 
-    /// Whether manifests are made from a backup alone, because no cluster is named.
+    /// Whether nothing is selected, so that the accidents are listed.
+    pub fn is_list(&self) -> bool {
+        self.accidents.is_empty() && self.namespace.is_none() && self.object.is_none()
+    }
+
+    /// Whether manifests or the list come from a backup alone, because no cluster is named.
     pub fn is_offline(&self, call: &Invocation) -> bool {
-        let any_set = |names: [&str; 2]| names.iter().any(|name| call.flags.is_set(name));
         let variables = ["ETCDCTL_ENDPOINTS", "ETCDCTL_DISCOVERY_SRV"];
-        self.output.is_some()
-            && any_set(["snapshot", "backup"])
-            && !any_set(["endpoints", "discovery-srv"])
+        (self.output.is_some() || self.is_list())
+            && (call.flags.is_set("snapshot") || !call.flags.text("backup").is_empty())
+            && !any_set(&call.flags, &["endpoints", "discovery-srv"])
             && variables.iter().all(|name| call.variable(name).is_empty())
     }
 
-    /// Settles the prefix, and returns the key of the Namespace or the object.
-    pub async fn locate(&mut self, cluster: Option<&Cluster>, has_prefix: bool) -> Outcome<String> {
+    /// Settles the prefix, and returns the key of the Namespace or the object, if one is named.
+    pub async fn locate(
+        &mut self,
+        cluster: Option<&Cluster>,
+        has_prefix: bool,
+    ) -> Outcome<Option<String>> {
         if let Some(cluster) = cluster {
             let keys = KeyRange::prefixed(format!("{}namespaces/", self.prefix).as_bytes());
             let now = cluster.current_revision(&keys).await?;
@@ -154,14 +200,15 @@ impl Request {
             }
         }
         let path = match (&self.object, &self.namespace) {
-            (None, name) => format!("namespaces/{}", name.as_deref().unwrap_or_default()),
+            (None, None) => return Ok(None),
+            (None, Some(name)) => format!("namespaces/{name}"),
             (Some((typed, name)), namespace) => {
                 let namespace = namespace.as_ref().map(|name| format!("{name}/"));
                 let directory = self.directory(cluster, typed).await?;
                 format!("{directory}/{}{name}", namespace.unwrap_or_default())
             }
         };
-        Ok(format!("{}{path}", self.prefix))
+        Ok(Some(format!("{}{path}", self.prefix)))
     }
 
     /// Finds the prefix by a namespace that cannot be deleted.
@@ -180,6 +227,10 @@ impl Request {
         }
         if let Some(prefix) = found.pop() {
             self.prefix = prefix + "/";
+        } else if self.is_list() {
+            let message = "missing keys: give a key, a prefix such as --prefix=/config/, or \
+                           --prefix= for all keys. No Kubernetes cluster was found in this store";
+            return fail(USAGE_ERROR, message);
         }
         Ok(())
     }
@@ -220,6 +271,21 @@ impl Request {
             ),
         }
     }
+}
+
+/// Whether a value of `--exclude` names an object.
+pub fn excludes(pattern: &str, object: &Object) -> bool {
+    let mut parts = pattern.split('/');
+    let typed = parts.next().unwrap_or_default().to_lowercase();
+    let (name, group) = typed.split_once('.').unwrap_or((&typed, ""));
+    let resource = object.resource.split('.').next().unwrap_or_default();
+    let is_resource = plural(name) == resource
+        || object.kind.eq_ignore_ascii_case(name)
+        || built_in(name).is_some_and(|directory| built_in(resource) == Some(directory));
+    is_resource
+        && (group.is_empty() || object.api_version.split('/').next() == Some(group))
+        && parts.next_back().is_none_or(|name| name == object.name)
+        && parts.all(|namespace| Some(namespace) == object.namespace.as_deref())
 }
 
 /// The directory of a resource in `RESOURCES`.

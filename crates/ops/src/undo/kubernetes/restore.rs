@@ -2,11 +2,12 @@
 //! after an interruption the next one continues from what it finds.
 
 use super::graph::Graph;
+use super::health::{Health, finished_finalizers};
 use super::plan::{Action, Plan};
-use super::schedule::{Position, STOP, Schedule};
-use super::show;
+use super::schedule::{Position, STOP, Schedule, Stage};
+use super::{live, show};
 use crate::undo::cli::KeyRange;
-use crate::undo::cluster::Cluster;
+use crate::undo::cluster::{Cluster, Pages};
 use crate::undo::progress::ProgressBar;
 use crate::undo::write::{Writer, read_current};
 use futures::stream::{self, StreamExt};
@@ -14,11 +15,13 @@ use rusd_ctl::exit::{Exit, FAILED, Outcome, fail};
 use rusd_ctl::print::{stderr_escaped, stderr_line};
 use std::collections::{BTreeSet, HashMap};
 use std::time::Duration;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
 /// Time for the controllers' informers to receive a wave, and more for each object in it.
 const WAVE_PAUSE: Duration = Duration::from_secs(2);
 const PAUSE_PER_OBJECT: Duration = Duration::from_micros(500);
+/// Time for controllers to create pods, which they retry with a backoff.
+const WEBHOOK_PAUSE: Duration = Duration::from_secs(6);
 /// Time for controllers to react before the result is checked.
 const SETTLE_TIME: Duration = Duration::from_secs(3);
 /// The controller manager renews its lease every 2 seconds.
@@ -35,7 +38,15 @@ pub async fn run(cluster: &Cluster, mut plan: Plan<'_>, revision: i64) -> Outcom
     if request.controllers_stopped {
         check_stopped(cluster, &request.prefix).await?;
     }
-    let resume_hint = format!("Run it again with --to-revision={revision} to resume");
+    let resume_hint = match request.accidents[..] {
+        [] => format!("Run it again with --to-revision={revision} to resume"),
+        _ => "Run the same command again to resume".into(),
+    };
+    let is_finalized = |index: &usize| {
+        plan.changed(*index).is_none()
+            && !finished_finalizers(&graph.objects[*index], plan.current(*index)).is_empty()
+    };
+    let finalized = plan.with(Action::Restore).filter(is_finalized).collect();
     let interrupted = |error: Exit| Exit::Error(FAILED, format!("{error}\n{resume_hint}"));
     let mut written = BTreeSet::new();
     for _ in 0..MAX_PASSES {
@@ -48,13 +59,43 @@ pub async fn run(cluster: &Cluster, mut plan: Plan<'_>, revision: i64) -> Outcom
             sleep(SETTLE_TIME).await;
         }
         plan = Plan::make(Some(cluster), graph, request).await.map_err(interrupted)?;
-        let removed = verify(&mut plan, &written).map_err(interrupted)?;
-        if Schedule::make(&plan).is_empty() {
-            let format = cluster.settings.printer.format;
-            return show::restored(&plan, written.len() - removed, removed, format);
+        let mut removed = verify(&mut plan, &written).map_err(interrupted)?;
+        if !Schedule::make(&plan).is_empty() {
+            continue;
         }
+        let mut health = Health::check(&plan, &finalized);
+        if !health.not_ready.is_empty() && can_become_ready(cluster, &plan).await? {
+            stderr_line("Waiting for the workloads...");
+            let began = Instant::now();
+            while !health.not_ready.is_empty() && began.elapsed() < request.wait {
+                sleep(WAVE_PAUSE).await;
+                plan = Plan::make(Some(cluster), graph, request).await.map_err(interrupted)?;
+                removed = verify(&mut plan, &written).map_err(interrupted)?;
+                health = Health::check(&plan, &finalized);
+            }
+        }
+        let format = cluster.settings.printer.format;
+        return show::restored(&plan, written.len() - removed, removed, &health, format);
     }
     fail(FAILED, format!("objects are still being deleted. {resume_hint}"))
+}
+
+async fn can_become_ready(cluster: &Cluster, plan: &Plan<'_>) -> Outcome<bool> {
+    let nodes = KeyRange::prefixed(format!("{}minions/", plan.request.prefix).as_bytes());
+    Ok(!plan.request.controllers_stopped && Pages::new(cluster, &nodes, 0).peek().await?.is_some())
+}
+
+/// Fails if a mark was not cleared, or is back.
+async fn check_unmarked(cluster: &Cluster, plan: &Plan<'_>) -> Outcome {
+    let marked = plan.with(Action::Restore).filter(|index| plan.unmarks(*index));
+    let marked =
+        marked.map(|index| &plan.graph.objects[index]).filter(|it| !it.is(&["namespaces"]));
+    let keys = marked.map(|object| object.kv.key.clone()).collect();
+    let current = live::read(Some(cluster), &plan.request.prefix, &keys).await?;
+    match current.values().find(|now| now.is_terminating) {
+        Some(now) => fail(FAILED, format!("{now} is Terminating again, so the rest must wait")),
+        None => Ok(()),
+    }
 }
 
 async fn check_stopped(cluster: &Cluster, prefix: &str) -> Outcome {
@@ -86,8 +127,12 @@ async fn write(cluster: &Cluster, plan: &Plan<'_>, schedule: &Schedule<'_>) -> O
         && plan.with(Action::Exists).next().is_some();
     let mut pause = if is_resumed { WAVE_PAUSE } else { Duration::ZERO };
     for wave in schedule.steps.chunk_by(|one, other| one.0.wave == other.0.wave) {
+        let (stage, _) = wave[0].0.wave;
         if !plan.request.controllers_stopped {
-            sleep(pause).await;
+            sleep(if stage == Stage::Webhook { pause.max(WEBHOOK_PAUSE) } else { pause }).await;
+        }
+        if stage > Stage::Marked {
+            check_unmarked(cluster, plan).await?;
         }
         pause = WAVE_PAUSE + PAUSE_PER_OBJECT.mul_f64(wave.len() as f64);
         let ranks = wave.chunk_by(|(one, ..), (other, ..)| one.root_rank == other.root_rank);
@@ -148,6 +193,7 @@ fn verify(plan: &mut Plan<'_>, written: &BTreeSet<usize>) -> Outcome<usize> {
         let is_routine = || {
             plan.doomed.contains(&index)
                 || object.is_replaceable()
+                || object.is_uncounted()
                 || (object.is_automatic() && plan.current(index).is_some())
                 || expires()
         };
@@ -166,6 +212,7 @@ fn verify(plan: &mut Plan<'_>, written: &BTreeSet<usize>) -> Outcome<usize> {
                 None
             }
             Some(now) if now.is_terminating => Some("it is being deleted again".into()),
+            Some(_) if plan.changed(index).is_some() => Some("it was changed again".into()),
             Some(_) => Some("another object has taken its name".into()),
             None => Some("it is missing".into()),
         };

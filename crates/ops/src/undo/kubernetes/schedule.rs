@@ -5,8 +5,9 @@
 //! be in that cache, and is written no later than its dependents, so that it never gets there.
 //!
 //! Some owners must keep their UID, because something that cannot be rewritten may refer to it: a
-//! volume, a token, a load balancer, an encrypted value. Their dependents are *exposed*: they are
-//! safe as long as the collector does not examine them. It has two reasons to do so:
+//! volume, a token, a load balancer, an encrypted value, users' data, or whatever an operator has
+//! named after a custom resource. Their dependents are *exposed*: they are safe as long as the
+//! collector does not examine them. It has two reasons to do so:
 //!
 //! | reason | defence |
 //! |---|---|
@@ -17,15 +18,16 @@
 //!
 //! **Other controllers** create what they miss: pods, empty claims, default accounts. The API
 //! server refuses that while the Namespace is absent, so it is written last. In a namespace that
-//! exists, claims precede workloads, and dependents follow their owner at once. A controller may
-//! still add pods in between, and then removes the surplus.
+//! exists, claims precede workloads, and dependents follow their owner at once.
+//!
+//! **Operators** finalize what has a deletion mark, so marks are cleared before anything returns.
 //!
 //! **The namespace controller** reads the Namespace again before each pass, and leaves an active
 //! one alone. A pass in progress cannot be stopped, so a terminating one is refused.
 
-use super::object::Object;
+use super::object::{Object, WORKLOADS};
 use super::plan::{Action, Plan};
-use super::uid;
+use super::{intent, uid};
 use rusd_client::pb::{Event, KeyValue};
 use rusd_ctl::exit::{FAILED, Outcome, fail};
 use std::collections::{HashMap, HashSet};
@@ -48,10 +50,14 @@ const FIXED_UID: &[&str] = &[
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Stage {
+    /// What is still Terminating, after its owners.
+    Marked,
     Readable,
     /// After everything that might own them.
     Encrypted,
     Namespace,
+    /// A webhook without a server may reject the pods of its own server.
+    Webhook,
 }
 
 /// An object's place in the write order.
@@ -95,9 +101,9 @@ impl<'a> Schedule<'a> {
         schedule.renew_uids();
         if schedule.order() {
             schedule.notes.push(format!(
-                "Some owners keep their UIDs, because encrypted values or other data may refer to \
-                 them.\nA garbage collector that lags behind can delete their dependents again. \
-                 The result is checked;\nto rule it out, {STOP}."
+                "Some owners keep their UIDs, because data may refer to them. A garbage collector \
+                 that lags\nbehind can delete their dependents again. The result is checked; to \
+                 rule it out,\n{STOP}."
             ));
         }
         schedule
@@ -112,39 +118,76 @@ impl<'a> Schedule<'a> {
         let plan = self.plan;
         let objects = &plan.graph.objects;
         if plan.request.controllers_stopped {
-            return Ok(());
+            return self.check_finalizers();
         }
         let is_opaque = |index: &usize| {
             objects[*index].is_encrypted() && !objects[*index].is(&["secrets", "configmaps"])
         };
         let awaits_collection = |index: &usize| {
-            let is_lost = |owner: &usize| plan.restores(*owner) && !self.is_renewed(*owner);
+            let is_lost = |owner: &usize| {
+                plan.restores(*owner) && plan.current(*owner).is_none() && !self.is_renewed(*owner)
+            };
             let owners = &plan.graph.owners[*index];
             !objects[*index].is_replaceable()
                 && owners.iter().all(is_lost)
                 && owners.iter().any(|owner| self.still_refers(*index, *owner))
         };
-        let root = plan.current(plan.graph.root).filter(|root| root.is_terminating);
+        let mut blocked = plan.with(Action::Blocked).filter_map(|index| plan.current(index));
+        let root = blocked.find(|now| now.is_being_emptied());
         let doomed = plan.with(Action::Exists).find(awaits_collection).map(|index| &objects[index]);
         let fault = if let Some(object) = root.or(doomed) {
-            format!("Kubernetes is still deleting {object}. Wait until it is gone, or")
+            format!("Kubernetes is still deleting {object}. To save what is left,")
         } else if let Some(index) = plan.with(Action::Restore).find(is_opaque) {
             let resource = &objects[index].resource;
             format!("{resource} are encrypted, so their owners and conflicts are unknown. First")
         } else {
-            return Ok(());
+            return self.check_finalizers();
         };
-        fail(FAILED, format!("{fault} {STOP}"))
+        let later =
+            if root.or(doomed).is_some() { ". Or run this again once it is gone" } else { "" };
+        fail(FAILED, format!("{fault} {STOP}{later}"))
+    }
+
+    /// Nothing says which program runs a finalizer, so any that returns or regains its rights may.
+    fn check_finalizers(&self) -> Outcome {
+        let plan = self.plan;
+        let rights =
+            ["clusterrolebindings", "clusterroles", "rolebindings", "roles", "serviceaccounts"];
+        let mut returning = plan
+            .with(Action::Restore)
+            .filter(|index| plan.current(*index).is_none())
+            .map(|index| &plan.graph.objects[index]);
+        let endangered = plan.endangered();
+        if let Some((marked, command)) =
+            endangered.first().filter(|_| !plan.request.allows_finalizers)
+            && let Some(controller) = returning
+                .clone()
+                .find(|it| it.is(WORKLOADS))
+                .or_else(|| returning.find(|it| it.is(&rights) || it.is_custom()))
+        {
+            let message = format!(
+                "{marked} is still Terminating, and the return of {controller} may run its \
+                 finalizers. Save it first with `{command}`, or add --allow-finalizers to let it go"
+            );
+            return fail(FAILED, message);
+        }
+        Ok(())
     }
 
     /// The write for one of the steps.
     pub fn change(&self, index: usize) -> Event {
         let current = self.plan.current(index);
-        let kept = current.filter(|_| !self.plan.restores(index));
-        let source = &kept.unwrap_or(&self.plan.graph.objects[index]).kv;
+        let old = &self.plan.graph.objects[index];
+        let value = match current {
+            None => intent::fresh(old).ok(),
+            Some(now) if !self.plan.restores(index) => Some(now.kv.value.clone()),
+            Some(now) if now.is_terminating => intent::unmarked(old, now).ok(),
+            Some(now) => intent::reverted(old, now).ok(),
+        };
         let kv = KeyValue {
-            key: source.key.clone(),
-            value: uid::replace(&source.value, &self.renewed),
+            key: old.kv.key.clone(),
+            // What is encrypted returns as it was.
+            value: uid::replace(value.as_ref().unwrap_or(&old.kv.value), &self.renewed),
             mod_revision: current.map_or(0, |now| now.kv.mod_revision),
             ..KeyValue::default()
         };
@@ -177,23 +220,30 @@ impl<'a> Schedule<'a> {
         let plan = self.plan;
         let graph = plan.graph;
         let mut owners = HashSet::new();
-        let mut pinned = HashSet::new();
+        if plan.with(Action::Restore).next().is_none() {
+            return;
+        }
+        let known = graph.objects.iter().chain(plan.current.values());
+        let pinned: HashSet<&[u8]> = known.flat_map(uid::in_data).collect();
         for &index in &graph.selected {
             // Orphans do not count: they are adopted by labels, which may hold the old UID.
             let counts =
                 |owner: &usize| plan.same(index).is_none() || self.still_refers(index, *owner);
             owners.extend(graph.owners[index].iter().copied().filter(counts));
-            pinned.extend(pinned_uids(&graph.objects[index]));
         }
         let mut count = 0;
         for index in plan.with(Action::Restore) {
             let object = &graph.objects[index];
             let old = object.uid.as_bytes();
             let must_keep = object.is(FIXED_UID)
+                || object.is_custom()
+                || plan.current(index).is_some()
                 || !uid::is_regular(old)
                 || pinned.contains(old)
                 || (plan.has_hidden_references && !object.is_derived());
-            if !must_keep && (owners.contains(&index) || self.is_exposed(index)) {
+            // The kubelet does not start a pod again that it has stopped.
+            let is_remembered = owners.contains(&index) || object.is(&["pods"]);
+            if !must_keep && (is_remembered || self.is_exposed(index)) {
                 self.renewed.insert(old, uid::renew(&object.uid));
                 count += 1;
             }
@@ -212,6 +262,12 @@ impl<'a> Schedule<'a> {
         let graph = plan.graph;
         let mut positions: HashMap<usize, Position> = HashMap::new();
         let mut has_race = false;
+        let mut first = HashSet::new();
+        for &index in graph.selected.iter().rev() {
+            if plan.unmarks(index) || first.contains(&index) {
+                first.extend(graph.dependencies(index).chain([index]));
+            }
+        }
         for &index in &graph.selected {
             let object = &graph.objects[index];
             let is_stale =
@@ -223,6 +279,10 @@ impl<'a> Schedule<'a> {
             }
             let stage = match object {
                 _ if object.is(&["namespaces"]) => Stage::Namespace,
+                _ if first.contains(&index) => Stage::Marked,
+                // One of those owners may be a StatefulSet.
+                _ if !first.is_empty() && object.is(&["persistentvolumeclaims"]) => Stage::Marked,
+                _ if object.resource.ends_with("webhookconfigurations") => Stage::Webhook,
                 _ if object.is_encrypted() => Stage::Encrypted,
                 _ => Stage::Readable,
             };
@@ -265,21 +325,4 @@ fn rank(object: &Object) -> u8 {
         _ if object.is_controller() || object.is(&["pods"]) => 2,
         _ => 1,
     }
-}
-
-/// The UIDs in an object's name, or in the data of a ConfigMap or Secret. Neither may change.
-fn pinned_uids(object: &Object) -> Vec<&[u8]> {
-    let mut counts: HashMap<&[u8], usize> = HashMap::new();
-    if object.is(&["configmaps", "secrets"]) {
-        for (_, found) in uid::find(&object.kv.value) {
-            *counts.entry(found).or_default() += 1;
-        }
-        for (_, found) in uid::find(object.decode()["metadata"].to_string().as_bytes()) {
-            if let Some(count) = counts.get_mut(found) {
-                *count = count.saturating_sub(1);
-            }
-        }
-        counts.retain(|_, count| *count > 0);
-    }
-    counts.into_keys().chain(uid::find(&object.kv.key).map(|(_, found)| found)).collect()
 }

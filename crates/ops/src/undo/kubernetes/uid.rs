@@ -1,9 +1,63 @@
 //! New UIDs for restored objects. A UID is stored as the same 36 characters in protobuf, JSON and
-//! CBOR, so replacing them updates every reference: owners, a Job's selector, unknown fields.
+//! CBOR, so it is replaced in place. That is done only if it occurs nowhere but in references:
+//! anywhere else it may be the name of a bucket or a database.
 
+use super::object::{Object, items};
+use serde_json::Value;
 use std::collections::HashMap;
 
 const LENGTH: usize = 36;
+/// The fields in which Kubernetes keeps UIDs, each with its resource or else for all. A `*` stands
+/// for the items of a list.
+const REFERENCES: &[(&str, &str)] = &[
+    ("", "/metadata/uid"),
+    ("", "/metadata/ownerReferences*/uid"),
+    ("", "/metadata/managedFields"),
+    ("cronjobs", "/status/active*/uid"),
+    ("endpoints", "/subsets"),
+    ("endpointslices", "/endpoints*/targetRef/uid"),
+    ("resourceclaims", "/status/reservedFor*/uid"),
+];
+/// The labels by which a Job selects its pods, and where they are.
+pub const JOB_LABELS: &[&str] = &["controller-uid", "batch.kubernetes.io/controller-uid"];
+const LABEL_SETS: [&str; 3] =
+    ["/metadata/labels", "/spec/selector/matchLabels", "/spec/template/metadata/labels"];
+
+/// The UIDs that an object has outside its references, or in its name.
+pub fn in_data(object: &Object) -> Vec<&[u8]> {
+    let mut counts: HashMap<&[u8], usize> = HashMap::new();
+    for (_, found) in find(&object.kv.value) {
+        *counts.entry(found).or_default() += 1;
+    }
+    let fields = object.decode();
+    let mut references: Vec<&Value> = Vec::new();
+    for (_, path) in REFERENCES.iter().filter(|(only, _)| only.is_empty() || object.is(&[only])) {
+        if let Some((list, inner)) = path.split_once('*') {
+            let list = fields.pointer(list).into_iter().flat_map(items);
+            references.extend(list.filter_map(|item| item.pointer(inner)));
+        } else {
+            references.extend(fields.pointer(path));
+        }
+    }
+    if object.is(&["jobs", "pods"]) {
+        for labels in LABEL_SETS.iter().filter_map(|path| fields.pointer(path)) {
+            references.extend(JOB_LABELS.iter().map(|name| &labels[name]));
+        }
+    }
+    for reference in references {
+        for (_, found) in find(reference.to_string().as_bytes()) {
+            if let Some(count) = counts.get_mut(found) {
+                *count = count.saturating_sub(1);
+            }
+        }
+    }
+    counts.retain(|_, count| *count > 0);
+    // The downward API hands a pod its own UID.
+    if object.is(&["pods"]) && fields["spec"].to_string().contains("\"metadata.uid\"") {
+        counts.insert(object.uid.as_bytes(), 1);
+    }
+    counts.into_keys().chain(find(&object.kv.key).map(|(_, found)| found)).collect()
+}
 
 /// Returns a UID that was never used: a random number, and a hash of it and the old UID. By that
 /// hash a repeated run recognizes what an interrupted one has written.
@@ -31,7 +85,7 @@ pub fn is_regular(uid: &[u8]) -> bool {
 }
 
 /// Everything that looks like a UID, with its offset.
-pub fn find(bytes: &[u8]) -> impl Iterator<Item = (usize, &[u8])> {
+fn find(bytes: &[u8]) -> impl Iterator<Item = (usize, &[u8])> {
     bytes.windows(LENGTH).enumerate().filter(|(_, window)| is_regular(window))
 }
 

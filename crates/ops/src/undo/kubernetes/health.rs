@@ -1,0 +1,84 @@
+//! Whether the restored objects work: which workloads are ready, and what needs a person.
+
+use super::object::{Object, WORKLOADS};
+use super::plan::{Action, Plan};
+use rusd_kube::has_condition;
+use serde::Serialize;
+use std::collections::BTreeSet;
+
+#[derive(Default, Serialize)]
+pub struct Health {
+    pub ready: Vec<String>,
+    pub not_ready: Vec<String>,
+    /// Objects, each with what is wrong.
+    pub needs_a_person: Vec<(String, String)>,
+}
+
+impl Health {
+    /// `finalized` are the objects that were gone, so that their finalizers have run.
+    pub fn check(plan: &Plan<'_>, finalized: &BTreeSet<usize>) -> Self {
+        let mut health = Self::default();
+        for index in plan.with(Action::Exists) {
+            let old = &plan.graph.objects[index];
+            let Some(now) = plan.current(index).filter(|now| now.kv != old.kv) else { continue };
+            let problem = if finalized.contains(&index) {
+                Some(finalizer_warning(old, None))
+            } else if has_failed(now) && !has_failed(old) {
+                Some("it has failed".into())
+            } else {
+                plan.surroundings.lost_volume(now)
+            };
+            if let Some(problem) = problem {
+                health.needs_a_person.push((now.to_string(), problem));
+            } else if let Some(is_ready) = is_ready(now) {
+                if is_ready { &mut health.ready } else { &mut health.not_ready }
+                    .push(now.to_string());
+            }
+        }
+        health
+    }
+}
+
+/// The destructive finalizers that an object has lost.
+pub fn finished_finalizers<'a>(old: &'a Object, now: Option<&Object>) -> Vec<&'a str> {
+    let is_left = |name: &str| now.is_some_and(|now| now.finalizers.iter().any(|it| it == name));
+    old.destructive_finalizers().filter(|name| !is_left(name)).collect()
+}
+
+pub fn finalizer_warning(old: &Object, now: Option<&Object>) -> String {
+    format!(
+        "its finalizers have run ({}). What they cleaned up is not restored, whatever its status \
+         says",
+        finished_finalizers(old, now).join(", ")
+    )
+}
+
+fn has_failed(object: &Object) -> bool {
+    match &object.resource[..] {
+        "jobs" => has_condition(&object.decode(), &["Failed", "FailureTarget"]),
+        "pods" => !object.is_derived() && object.decode()["status"]["phase"] == "Failed",
+        _ => false,
+    }
+}
+
+/// `None` unless it is a workload in its own right that should be running.
+fn is_ready(object: &Object) -> Option<bool> {
+    if !object.is(WORKLOADS) || object.is_derived() || object.is(&["cronjobs"]) {
+        return None;
+    }
+    let fields = object.decode();
+    if fields.is_null() || rusd_kube::has_finished(&fields) || fields["spec"]["suspend"] == true {
+        return None;
+    }
+    let count = |name: &str| fields["status"][name].as_i64().unwrap_or(0);
+    let is_current =
+        count("observedGeneration") >= fields["metadata"]["generation"].as_i64().unwrap_or(1);
+    let wanted = fields["spec"]["replicas"].as_i64().unwrap_or(1);
+    Some(match &object.resource[..] {
+        "pods" => has_condition(&fields, &["Ready"]),
+        "jobs" => count("ready") > 0,
+        "daemonsets" => is_current && count("numberReady") >= count("desiredNumberScheduled"),
+        "deployments" if count("updatedReplicas") < count("replicas") => false,
+        _ => is_current && count("readyReplicas") >= wanted,
+    })
+}

@@ -1,0 +1,117 @@
+//! Separates what people have asked for from what Kubernetes has observed. Observations are void
+//! after a deletion: the containers are gone, and the node's room and devices are given away.
+
+use super::object::{Object, items};
+use rusd_kube::{Error, Replacement, has_finished, replace};
+use serde_json::Value;
+
+/// Resources whose controllers compute the whole status again, except for `REMEMBERED`.
+const OBSERVED: &[&str] = &[
+    "daemonsets",
+    "deployments",
+    "ingresses",
+    "jobs",
+    "poddisruptionbudgets",
+    "pods",
+    "replicasets",
+    "replicationcontrollers",
+    "resourceclaims",
+    "services",
+    "statefulsets",
+];
+/// What only the object knows: the names of revisions, and a Job's progress.
+const REMEMBERED: &[&str] = &[
+    "/status/collisionCount",
+    "/status/completedIndexes",
+    "/status/currentRevision",
+    "/status/failed",
+    "/status/failedIndexes",
+    "/status/qosClass",
+    "/status/succeeded",
+    "/status/uncountedTerminatedPods",
+];
+/// Resources in whose spec Kubernetes records what it has done.
+const IRREVERSIBLE: &[&str] = &[
+    "jobs",
+    "namespaces",
+    "nodes",
+    "persistentvolumeclaims",
+    "persistentvolumes",
+    "pods",
+    "resourceclaims",
+];
+
+/// The value with which a deleted object returns.
+pub fn fresh(object: &Object) -> Result<Vec<u8>, Error> {
+    let old = &object.kv.value;
+    if !object.is(OBSERVED) || object.is_encrypted() {
+        return Ok(old.clone());
+    }
+    let fields = rusd_kube::decode(old)?;
+    if has_finished(&fields) {
+        return Ok(old.clone());
+    }
+    let mut value = replace(old, "/status", Replacement::Nothing)?;
+    for path in REMEMBERED.iter().filter(|path| fields.pointer(path).is_some()) {
+        value = replace(&value, path, Replacement::From(old))?;
+    }
+    if object.is(&["pods"]) {
+        value = replace(&value, "/status/phase", Replacement::Text("Pending"))?;
+        value = replace(&value, "/spec/ephemeralContainers", Replacement::Nothing)?;
+        if !names_its_node(&fields) {
+            value = replace(&value, "/spec/nodeName", Replacement::Nothing)?;
+        }
+    }
+    Ok(value)
+}
+
+/// Whether a pod's author has chosen the node. The scheduler's choice has no manager.
+pub fn names_its_node(pod: &Value) -> bool {
+    let owns = |entry: &Value| entry["fieldsV1"]["f:spec"]["f:nodeName"].is_object();
+    items(&pod["metadata"]["managedFields"]).iter().any(owns)
+}
+
+/// Whether someone has changed what an object asks for.
+pub fn differs(old: &Object, now: &Object) -> bool {
+    match [old, now].map(|object| rusd_kube::intent(&object.kv.value)) {
+        [Some(old), Some(now)] => old != now,
+        _ => old.kv.value != now.kv.value,
+    }
+}
+
+/// Why an object can't be reverted in the store, where nothing validates the change.
+pub fn irreversible(old: &Object, now: &Object) -> Option<&'static str> {
+    let versions = |object: &Object| object.decode()["status"]["storedVersions"].clone();
+    if old.is(IRREVERSIBLE) || now.decode()["immutable"] == true {
+        Some("Kubernetes does not allow every change of it")
+    } else if old.is_encrypted() && old.is(&["secrets", "configmaps"]) {
+        None
+    } else if old.api_version != now.api_version || versions(old) != versions(now) {
+        Some("its stored version has changed")
+    } else {
+        reverted(old, now).err().map(|_| "it cannot be decoded")
+    }
+}
+
+/// The old intent as an update of the current object, which controllers will notice.
+pub fn reverted(old: &Object, now: &Object) -> Result<Vec<u8>, Error> {
+    let mut value = old.kv.value.clone();
+    for path in ["/status", "/metadata/finalizers", "/metadata/ownerReferences"] {
+        value = replace(&value, path, Replacement::From(&now.kv.value))?;
+    }
+    next_generation(value, now)
+}
+
+/// The old state as an update of an object that is Terminating.
+pub fn unmarked(old: &Object, now: &Object) -> Result<Vec<u8>, Error> {
+    next_generation(old.kv.value.clone(), now)
+}
+
+fn next_generation(value: Vec<u8>, now: &Object) -> Result<Vec<u8>, Error> {
+    match now.decode()["metadata"]["generation"].as_i64() {
+        Some(last) => {
+            replace(&value, "/metadata/generation", Replacement::Number(last.saturating_add(1)))
+        }
+        None => Ok(value),
+    }
+}

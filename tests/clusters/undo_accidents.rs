@@ -1,0 +1,167 @@
+//! What `rusd undo` takes for one accident, and what it must not make worse.
+
+use crate::undo::{command, json_lines};
+use crate::undo_kubernetes::{
+    CLAIM, DEFINITION, DEPLOYMENT, ENCRYPTED, POD, REPLICA_SET, SECRET, Store, VOLUME, WIDGET,
+    assert_says,
+};
+use rusd_testkit::TEST_TIMEOUT;
+use rusd_testkit::process::{RunOutput, run};
+use serde_json::{Value, json};
+
+impl Store {
+    /// Sets a field, given as `metadata.labels`.
+    async fn set(&self, path: &str, field: &str, value: Value) {
+        let mut object = self.get(path).await;
+        *field.split('.').fold(&mut object, |parent, name| &mut parent[name]) = value;
+        self.put(path, object).await;
+    }
+
+    fn rusd(&self, line: &str) -> RunOutput {
+        run(command(&self.cluster, &Vec::from_iter(line.split(' ').skip(1))), TEST_TIMEOUT)
+    }
+
+    /// Asserts the titles of the list, and returns its commands.
+    #[track_caller]
+    fn lists<const N: usize>(&self, titles: [&str; N]) -> [String; N] {
+        let list = json_lines(&self.rusd("rusd undo -wjson")).remove(0);
+        let list = list["accidents"].as_array().expect("a list");
+        assert_eq!(Vec::from_iter(list.iter().filter_map(|one| one["title"].as_str())), titles);
+        std::array::from_fn(|at| format!("{} --yes", list[at]["command"].as_str().expect("text")))
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_accident_has_what_is_related_in_any_scope_and_nothing_else() {
+    let store = Store::start().await;
+    let [binding, role, other] =
+        ["clusterrolebindings/web", "clusterroles/reader", "secrets/bank/leaked"];
+    let spec = json!({"subjects": [{"namespace": "shop"}], "roleRef": {"kind": "ClusterRole", "name": "reader"}});
+    store.create(binding, "ClusterRoleBinding", None, spec).await;
+    store.create(role, "ClusterRole", None, json!({})).await;
+    store.create(other, "Secret", None, json!({})).await;
+    store.delete(&[POD]).await;
+    store.lists([]);
+    store.delete(&[role, binding, other]).await;
+    store.delete_shop().await;
+    let title = "ClusterRole reader, ClusterRoleBinding web, Namespace shop";
+    let [_, undo] = store.lists(["Secret bank/leaked", title]);
+    assert_says(&store.rusd(&format!("{undo} --exclude=deploy/wbe")), 2, &["matches no object"]);
+    assert_says(&store.rusd("rusd undo --accident=3"), 1, &["no accident 3"]);
+    let ended = store.rusd(&format!("{undo} --exclude=deploy/web"));
+    assert_says(&ended, 0, &["not restored: Secret bank/leaked", "7 objects restored."]);
+    for path in [DEPLOYMENT, REPLICA_SET, other] {
+        assert_eq!(store.get(path).await, Value::Null, "{path}");
+    }
+    assert!(store.get(role).await.is_object() && store.get(binding).await.is_object());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_guessed_moment_restores_last_states_and_no_expired_job() {
+    let store = Store::start().await;
+    let [job, later] = ["jobs/shop/once", "secrets/shop/signing-key"];
+    store.create(job, "Job", None, json!({"ttlSecondsAfterFinished": 1})).await;
+    let guess = format!("--to-revision={}", store.revision().await);
+    store.set(job, "status.conditions", json!([{"type": "Complete", "status": "True"}])).await;
+    store.set(SECRET, "data.password", "new".into()).await;
+    store.create(later, "Secret", None, json!({})).await;
+    store.delete(&[job, SECRET, later]).await;
+    assert_says(&store.undo(&[&guess, "--yes"]), 0, &["2 objects restored."]);
+    assert_eq!(store.get(SECRET).await["data"]["password"], "new");
+    assert!(store.get(job).await.is_null() && store.get(later).await.is_object());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_release_returns_as_it_was_before_helm_marked_it() {
+    let store = Store::start().await;
+    let record = "secrets/shop/sh.helm.release.v1.web.v1";
+    store.create(record, "Secret", None, json!({})).await;
+    store.set(record, "metadata.labels", json!({"owner": "helm", "status": "deployed"})).await;
+    let names =
+        json!({"meta.helm.sh/release-name": "web", "meta.helm.sh/release-namespace": "shop"});
+    store.set(WIDGET, "metadata.annotations", names).await;
+    let plain = store.get(record).await.to_string();
+    store.delete(&[SECRET]).await;
+    for deployed in [plain, format!("{ENCRYPTED} deployed")] {
+        store.put(record, &deployed).await;
+        let before = store.get(record).await;
+        store.put(record, deployed.replace("deployed", "uninstalling")).await;
+        store.delete(&[WIDGET, record]).await;
+        let [undo, _] = store.lists(["Helm release shop/web", "Secret shop/password"]);
+        assert_says(&store.rusd(&undo), 0, &["2 objects restored."]);
+        assert_eq!(store.get(record).await, before);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn no_controller_returns_before_the_marks_are_cleared() {
+    let store = Store::start().await;
+    let ledger = "example.com/widgets/kube-system/ledger";
+    store.create(ledger, "Widget", None, json!({})).await;
+    store.set(ledger, "metadata.finalizers", json!(["example.com/destroy"])).await;
+    let intact = store.get(ledger).await;
+    store.mark(DEFINITION).await;
+    store.mark(ledger).await;
+    store.delete(&[DEPLOYMENT, REPLICA_SET]).await;
+    let revision = store.revision().await;
+    let [marks, operator] =
+        store.lists(["CustomResourceDefinition widgets.example.com", "Deployment shop/web"]);
+    let both = operator.clone() + marks.trim_start_matches("rusd undo");
+    for line in [operator, format!("{both} --exclude=widget/ledger")] {
+        assert_says(&store.rusd(&line), 1, &["kube-system/ledger is still Terminating"]);
+        assert_eq!(store.revision().await, revision);
+    }
+    assert_says(&store.rusd(&both), 0, &["4 objects restored."]);
+    assert_eq!(store.get(ledger).await, intact);
+    assert!(store.written_at(ledger).await < store.written_at(DEPLOYMENT).await);
+    store.lists([]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn data_and_progress_return_but_no_observations() {
+    let store = Store::start().await;
+    let [job, done, bare] = ["jobs/shop/running", "jobs/shop/done", "pods/shop/bare"];
+    let complete = json!({"conditions": [{"type": "Complete", "status": "True"}]});
+    for (path, kind, status) in [
+        (job, "Job", json!({"active": 1, "succeeded": 2, "startTime": "2026-01-01T00:00:00Z"})),
+        (done, "Job", complete.clone()),
+        (bare, "Pod", json!({"phase": "Running", "podIP": "10.0.0.9"})),
+    ] {
+        store.create(path, kind, None, json!({"nodeName": "one"})).await;
+        store.set(path, "status", status).await;
+    }
+    let uid = store.uid(DEPLOYMENT).await;
+    store.set(WIDGET, "status.bucket", uid.clone()).await;
+    store.set(WIDGET, "metadata.finalizers", json!(["example.com/destroy"])).await;
+    let widget = store.get(WIDGET).await;
+    store.set(VOLUME, "spec.claimRef.uid", "another".into()).await;
+    store.delete_shop().await;
+    let ended = store.undo(&["--yes"]);
+    assert_says(&ended, 1, &["finalizers have run (example.com/destroy)", "it is Lost"]);
+    let last = ended.stdout.lines().last().and_then(|line| line.split_once("Needs a person:"));
+    assert!(
+        last.is_some_and(|(_, names)| names.contains("shop/data") && names.contains("shop/blue"))
+    );
+    assert_eq!((store.get(WIDGET).await, store.uid(DEPLOYMENT).await), (widget, uid));
+    assert_eq!(store.get(job).await["status"], json!({"succeeded": 2}));
+    assert_eq!(store.get(done).await["status"], complete);
+    let pod = store.get(bare).await;
+    assert_eq!([&pod["spec"], &pod["status"]], [&json!({}), &json!({"phase": "Pending"})]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_change_is_reverted_once_and_the_status_stays() {
+    let store = Store::start().await;
+    store.set(DEPLOYMENT, "spec.image", "bad".into()).await;
+    store.set(DEPLOYMENT, "metadata.generation", 2.into()).await;
+    store.set(DEPLOYMENT, "status.replicas", 3.into()).await;
+    let mut expected = store.get(DEPLOYMENT).await;
+    expected["spec"] = json!({});
+    expected["metadata"]["generation"] = 3.into();
+    let revert = ["--object=deploy/web", "--yes"];
+    assert_says(&store.undo(&revert), 0, &["-   image: bad", "1 object restored."]);
+    assert_says(&store.undo(&revert), 1, &["has reverted the one before"]);
+    assert_eq!(store.get(DEPLOYMENT).await, expected);
+    store.set(CLAIM, "spec.size", "larger".into()).await;
+    assert_says(&store.undo(&["--object=pvc/data", "--yes"]), 1, &["does not allow every change"]);
+}
