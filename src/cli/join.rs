@@ -163,10 +163,26 @@ pub fn keep(matches: &ArgMatches) -> ExitCode {
 /// The caller terminates pods on success, so none of them may still be a voter.
 fn keep_only(names: &BTreeSet<String>) -> Result<(), String> {
     let members = members_with_retry()?;
-    drain(&leaving(&members, names)?)?;
-    for member in leaving(&members, names)? {
+    let leaving_members = leaving(&members, names)?;
+    let seconds = std::env::var(DRAIN_VARIABLE).map_or(Ok(0), |seconds| seconds.parse());
+    let seconds = seconds.map_err(|error| format!("invalid {DRAIN_VARIABLE}: {error}"))?;
+    // A removed member stops at once, so it must have left the Service by then.
+    let drain = |member: &Member| {
+        let url = member.client_ur_ls.first().filter(|_| seconds > 0);
+        url.is_some_and(|url| cluster().with("ETCDCTL_ENDPOINTS", url).request_drain().is_ok())
+    };
+    if leaving_members.iter().filter(|member| drain(member)).count() > 0 {
+        std::thread::sleep(Duration::from_secs(seconds));
+    }
+    for (done, member) in leaving_members.iter().enumerate() {
         retry_until(
-            || cluster().member_remove(member.id),
+            || {
+                // A request to drain expires, and a removal may take many attempts.
+                for waiting in &leaving_members[done..] {
+                    drain(waiting);
+                }
+                cluster().member_remove(member.id)
+            },
             |members| members.iter().all(|other| other.id != member.id),
         )
         .map_err(|message| format!("failed to remove {}: {message}", pod(member)))?;
@@ -179,19 +195,6 @@ fn keep_only(names: &BTreeSet<String>) -> Result<(), String> {
     } else {
         Err(format!("{} rejoined in the meantime", left.join(", ")))
     }
-}
-
-/// A removed member stops at once, so it must have left the Service by then.
-fn drain(members: &[&Member]) -> Result<(), String> {
-    let Ok(seconds) = std::env::var(DRAIN_VARIABLE) else { return Ok(()) };
-    let seconds = seconds.parse().map_err(|error| format!("invalid {DRAIN_VARIABLE}: {error}"))?;
-    let urls = members.iter().filter_map(|member| member.client_ur_ls.first());
-    // One that does not respond is not ready anyway.
-    let agrees = |url: &&String| cluster().with("ETCDCTL_ENDPOINTS", url).request_drain().is_ok();
-    if urls.filter(agrees).count() > 0 {
-        std::thread::sleep(Duration::from_secs(seconds));
-    }
-    Ok(())
 }
 
 /// Returns the name of a member's pod. An unstarted member has no name yet, but still counts as a

@@ -98,7 +98,7 @@ interface KeyRow {
 	/** Where a search has matched the value. */
 	match?: { excerpt: Bytes; revision: number };
 	/** Null if the key is gone. */
-	preview?: (Described & { revision: number; created: number; is_terminating?: boolean; has_lease: boolean; begin?: string }) | null;
+	preview?: (Described & { revision: number; has_lease: boolean; begin?: string }) | null;
 }
 interface KeyList {
 	load(): Promise<void>;

@@ -70,8 +70,6 @@ fn describe(key: &[u8], value: &[u8]) -> Value {
         Ok(object) => {
             described["kind"] = object["kind"].as_str().map(short).into();
             described["api_version"] = object["apiVersion"].as_str().map(short).into();
-            let marked = &object["metadata"]["deletionTimestamp"];
-            described["is_terminating"] = marked.is_string().into();
             if object["kind"] == "Lease"
                 && value.len() <= MAX_LEASE_BYTES
                 && let Ok(lease) = rusd_kube::decode(value)
@@ -110,7 +108,6 @@ impl StoreQuery for Previews {
                 read_bytes += kv.value.len();
                 let mut preview = describe(key, &kv.value);
                 preview["revision"] = kv.mod_revision.into();
-                preview["created"] = kv.create_revision.into();
                 preview["has_lease"] = (kv.lease != 0).into();
                 if preview["is_secret"] == false {
                     let begin = kv.value.slice(..kv.value.len().min(PREVIEW_BYTES));
