@@ -48,7 +48,8 @@ undo_accidents_stage() {
     check "a wrong image is applied" k apply -f <(sed 's#registry.invalid/web#registry.invalid/wrong#' scripts/k8s/shop.yaml)
     check "and rolled out" eventually 60 is "4 1 5" replicas
     check "one command reverts it" documented undo-one-object.1
-    check "and the rollout turns back" eventually 60 is "3 1 4" replicas
+    check "and its controller rolls that out" eventually 60 is "registry.invalid/web 3" k -n shop get deployment web \
+        -o 'jsonpath={..image} {.metadata.annotations.deployment\.kubernetes\.io/revision}'
     inventory >"$run/inventory"
 
     say "undo-accidents: a deleted namespace"
@@ -56,7 +57,8 @@ undo_accidents_stage() {
     check "the list has only that" is "Namespace shop" titles
     check "one command restores it" undo_listed "^Namespace shop"
     check "as it was" eventually 60 app_is_intact
-    check "with new pods" eventually 120 is "3 1 4" replicas
+    # Without ready pods, the rollout never removes its extra one.
+    check "with new pods" eventually 120 is "4 1 5" replicas
 
     say "undo-accidents: kubectl delete KIND --all"
     check "a password is changed" k -n shop patch secret password -p '{"stringData": {"password": "new"}}'

@@ -99,9 +99,11 @@ async fn no_controller_returns_before_the_marks_are_cleared() {
     let ledger = "example.com/widgets/kube-system/ledger";
     store.create(ledger, "Widget", None, json!({})).await;
     store.set(ledger, "metadata.finalizers", json!(["example.com/destroy"])).await;
-    let intact = store.get(ledger).await;
+    let mut intact = store.get(ledger).await;
     store.mark(DEFINITION).await;
     store.mark(ledger).await;
+    store.set(ledger, "spec.policy", "Retain".into()).await;
+    intact["spec"]["policy"] = "Retain".into();
     store.delete(&[DEPLOYMENT, REPLICA_SET]).await;
     let revision = store.revision().await;
     let [marks, operator] =
@@ -145,6 +147,7 @@ async fn data_and_progress_return_but_no_observations() {
     assert_eq!((store.get(WIDGET).await, store.uid(DEPLOYMENT).await), (widget, uid));
     assert_eq!(store.get(job).await["status"], json!({"succeeded": 2}));
     assert_eq!(store.get(done).await["status"], complete);
+    assert_says(&store.undo(&["--yes"]), 1, &["finalizers have run"]);
     let pod = store.get(bare).await;
     assert_eq!([&pod["spec"], &pod["status"]], [&json!({}), &json!({"phase": "Pending"})]);
 }

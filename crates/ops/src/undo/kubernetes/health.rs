@@ -15,13 +15,16 @@ pub struct Health {
 }
 
 impl Health {
-    /// `finalized` are the objects that were gone, so that their finalizers have run.
+    /// `finalized` are the objects that had lost finalizers when this run began.
     pub fn check(plan: &Plan<'_>, finalized: &BTreeSet<usize>) -> Self {
         let mut health = Self::default();
         for index in plan.with(Action::Exists) {
             let old = &plan.graph.objects[index];
             let Some(now) = plan.current(index).filter(|now| now.kv != old.kv) else { continue };
-            let problem = if finalized.contains(&index) {
+            // An interrupted run may have restored it.
+            let was_gone = now.kv.create_revision != old.kv.create_revision;
+            let has_run = was_gone && old.destructive_finalizers().next().is_some();
+            let problem = if has_run || finalized.contains(&index) {
                 Some(finalizer_warning(old, None))
             } else if has_failed(now) && !has_failed(old) {
                 Some("it has failed".into())

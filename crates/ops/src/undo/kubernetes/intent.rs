@@ -102,9 +102,18 @@ pub fn reverted(old: &Object, now: &Object) -> Result<Vec<u8>, Error> {
     next_generation(value, now)
 }
 
-/// The old state as an update of an object that is Terminating.
+/// An object that is Terminating, without what its deletion has done to it. Other changes stay:
+/// someone may have set a volume to Retain in order to save it.
 pub fn unmarked(old: &Object, now: &Object) -> Result<Vec<u8>, Error> {
-    next_generation(old.kv.value.clone(), now)
+    // Helm has its mark in the data too, and a namespace has finalizers in its spec.
+    if now.is(&["namespaces"]) || now.decode()["metadata"]["deletionTimestamp"].is_null() {
+        return Ok(old.kv.value.clone());
+    }
+    let mut value = replace(&now.kv.value, "/status", Replacement::From(&old.kv.value))?;
+    for name in ["deletionTimestamp", "deletionGracePeriodSeconds", "finalizers"] {
+        value = replace(&value, &format!("/metadata/{name}"), Replacement::From(&old.kv.value))?;
+    }
+    next_generation(value, now)
 }
 
 fn next_generation(value: Vec<u8>, now: &Object) -> Result<Vec<u8>, Error> {

@@ -155,7 +155,7 @@ impl<'a> Schedule<'a> {
             ["clusterrolebindings", "clusterroles", "rolebindings", "roles", "serviceaccounts"];
         let mut returning = plan
             .with(Action::Restore)
-            .filter(|index| plan.current(*index).is_none())
+            .filter(|index| !plan.unmarks(*index))
             .map(|index| &plan.graph.objects[index]);
         let endangered = plan.endangered();
         if let Some((marked, command)) =
@@ -167,7 +167,8 @@ impl<'a> Schedule<'a> {
         {
             let message = format!(
                 "{marked} is still Terminating, and the return of {controller} may run its \
-                 finalizers. Save it first with `{command}`, or add --allow-finalizers to let it go"
+                 finalizers. Save it first with `{command}`, give both accidents together, or add \
+                 --allow-finalizers to let it go"
             );
             return fail(FAILED, message);
         }

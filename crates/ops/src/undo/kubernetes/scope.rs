@@ -29,7 +29,7 @@ pub struct Scope {
     pub states: BTreeMap<Arg, KeyValue>,
     /// The keys that controllers have deleted in their normal course.
     pub routine: HashSet<Arg>,
-    /// The keys that got a mark at the time or later, each with the command that clears it.
+    /// The keys that have the mark of any accident, each with the command that clears it.
     pub marked: BTreeMap<Arg, String>,
     pub notes: Vec<String>,
 }
@@ -157,9 +157,7 @@ impl Scope {
         }
         self.title = (!titles.is_empty()).then(|| titles.join("; "));
         for removal in history.removals.iter().filter(|removal| removal.is_terminating()) {
-            if let Some(command) = removal.accident.and_then(|id| commands.get(&id))
-                && (removal.began >= began || history.are_close(removal.began, began))
-            {
+            if let Some(command) = removal.accident.and_then(|id| commands.get(&id)) {
                 self.marked.insert(removal.key.clone(), command.clone());
             }
         }

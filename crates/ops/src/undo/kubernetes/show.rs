@@ -62,10 +62,8 @@ pub fn plan(plan: &Plan<'_>, past: &Past, more_notes: &[String], format: Format)
         plan.with(Action::Restore).filter(|at| plan.unmarks(*at) && plan.request.output.is_none());
     let unmarked = Vec::from_iter(unmarked.map(|index| graph.objects[index].to_string()));
     let endangered = Vec::from_iter(plan.endangered().iter().map(|(now, _)| now.to_string()));
-    for (marked, fate) in [
-        (&unmarked, "returned to the state before the mark first"),
-        (&endangered, "left to their finalizers"),
-    ] {
+    for (marked, fate) in [(&unmarked, "unmarked first"), (&endangered, "left to their finalizers")]
+    {
         if !marked.is_empty() {
             lines.push(format!("Still Terminating, and {fate}: {}.", names(marked, MAX_MARKED)));
         }
@@ -182,6 +180,9 @@ pub fn restored(
             "Conflicts have kept out {}. Resolve them, and run it again.",
             objects(blocked)
         ));
+    }
+    if count + removed == 0 && faulty.is_empty() && !not_ready.is_empty() {
+        lines.push(format!("Not ready yet: {}.", names(not_ready, MAX_NAMES)));
     }
     let mut last = format!("{} restored.", objects(count));
     for (title, list) in
