@@ -52,6 +52,8 @@ pub struct Cluster {
     pub reused_leases: ReusedLeases,
     /// Whether a check has seen a write succeed.
     pub has_bootstrapped: Cell<bool>,
+    /// Whether members start without the small thresholds, which multiply their syncs.
+    pub has_default_sizes: Cell<bool>,
     unknown_flags: Vec<String>,
     violations: Cell<usize>,
 }
@@ -116,6 +118,7 @@ impl Cluster {
             reused_leases: ReusedLeases::default(),
             unknown_flags: unknown_flags.split_terminator(',').map(String::from).collect(),
             has_bootstrapped: Cell::new(false),
+            has_default_sizes: Cell::new(false),
             violations: Cell::new(0),
         };
         for (seat, hardware) in cluster.world.seats.iter().enumerate() {
@@ -243,8 +246,12 @@ impl Cluster {
         let mut drawn = draw_member_flags(&self.world, &mut self.random.borrow_mut());
         drawn.retain(|flag| !self.unknown_flags.iter().any(|unknown| flag.starts_with(unknown)));
         let segments = format!("RUSD_TEST_SEGMENT_BYTES={}", self.pick(&SEGMENT_BYTES));
-        println!("start {} with {segments} {}", name(seat), drawn.join(" "));
-        let flags = [vec![segments], self.fixed_flags(seat), drawn].concat();
+        let flags = if self.has_default_sizes.get() {
+            self.fixed_flags(seat)
+        } else {
+            println!("start {} with {segments} {}", name(seat), drawn.join(" "));
+            [vec![segments], self.fixed_flags(seat), drawn].concat()
+        };
         state.is_running.set(true);
         state.is_paused.set(false);
         state.may_exit.set(is_fatal(state.disk.get()));

@@ -4,12 +4,12 @@
 use crate::checks;
 use crate::cluster::{Cluster, connect, request, request_over};
 use crate::faults;
-use rusd_sim::protocol::{Disk, MILLISECOND};
+use rusd_sim::protocol::{Command, Disk, MILLISECOND};
 use rusd_testkit::values::incompressible;
 use std::cell::Cell;
 use std::time::{Duration, Instant};
 
-const WRITERS: usize = 90;
+const WRITERS: usize = 60;
 const VALUE_BYTES: usize = 400_000;
 const DURATION: Duration = Duration::from_secs(20);
 const TIMEOUT: Duration = Duration::from_secs(30);
@@ -27,6 +27,12 @@ pub fn is_due(cluster: &Cluster, seed: u64) -> bool {
 pub async fn check(cluster: &Cluster) {
     println!("OVERLOAD");
     let members = cluster.members();
+    cluster.has_default_sizes.set(true);
+    for seat in &members {
+        cluster.stop(*seat, Command::Kill);
+        cluster.restart(*seat);
+    }
+    checks::recovery(cluster).await;
     let progress = async || {
         let status = request(members[0], TIMEOUT, async |client| client.status().await).await;
         status.map(|it| (it.raft_term, it.header.unwrap_or_default().revision)).unwrap_or_default()

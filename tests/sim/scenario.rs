@@ -89,7 +89,7 @@ async fn drive(cluster: &Cluster, backup: Option<&Backup>, seed: u64) {
     if !cluster.has_violations() {
         checks::equal_state(cluster).await;
     }
-    if !cluster.has_violations() && backup.is_none() && overload::is_due(cluster, seed) {
+    if !cluster.has_violations() && overload::is_due(cluster, seed) {
         overload::check(cluster).await;
     }
 }

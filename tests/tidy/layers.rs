@@ -61,6 +61,7 @@ fn tasks_that_live_as_long_as_a_member_start_in_one_file() {
         "crates/server/src/consensus/start.rs",
         "crates/server/src/leases/",
         "crates/server/src/overview.rs",
+        "crates/server/src/requests/propose/pending.rs",
         "crates/server/src/requests/read.rs",
         // Tests.
         "crates/server/src/consensus/peer_diagnosis.rs",

@@ -23,7 +23,7 @@ use tokio::time::Instant;
 const LARGE_BYTES: usize = 4 << 10;
 /// The fixed work of a request, as bytes.
 const REQUEST_COST: usize = 512;
-/// Fills one sync of the log. Below it nothing waits, and nothing is refused.
+/// Fills one sync of the log. It shrinks only while requests take longer than their share.
 const MIN_WINDOW: usize = 2 << 20;
 /// More would add latency and no throughput.
 const MAX_WINDOW: usize = 32 << 20;
@@ -57,7 +57,7 @@ struct Load {
     /// How long the last request took from its admission.
     latency: Duration,
     overloaded_until: Instant,
-    /// The overload concerns timeouts up to about this one, so an impatient client affects no other.
+    /// Longer timeouts than about this one are not refused: an impatient client affects no other.
     missed_timeout: Duration,
 }
 
@@ -146,7 +146,7 @@ impl Lane {
             load.in_flight += cost;
             return Ok((permit(), None));
         }
-        let reserve = (load.latency * 3 / 2).max(timeout / 10);
+        let reserve = (load.latency * 3 / 2).clamp(timeout / 10, timeout / 2);
         let patience = left.saturating_sub(reserve).min(self.max_wait);
         let is_late = load.queued as f64 > self.rate(&load, now) * patience.as_secs_f64() / 2.0;
         let is_overloaded = now < load.overloaded_until && timeout <= load.missed_timeout * 3 / 2;
@@ -170,7 +170,9 @@ impl Lane {
 
     fn has_room(&self, load: &Load, timeout: Duration, now: Instant) -> bool {
         let window = || self.rate(load, now) * (timeout / WINDOWS_PER_TIMEOUT).as_secs_f64();
-        load.in_flight < MIN_WINDOW || load.in_flight < self.max_window.min(window() as usize)
+        let slowness = (load.latency.as_secs_f64() / self.period()).max(1.0);
+        (load.in_flight as f64) < MIN_WINDOW as f64 / slowness.powi(2)
+            || load.in_flight < self.max_window.min(window() as usize)
     }
 
     fn refuse(&self, load: &mut Load, timeout: Duration) -> Error {
@@ -203,13 +205,16 @@ impl Drop for Permit {
         let lane = &self.lane;
         let mut load = lane.load.lock();
         let now = Instant::now();
-        match load.queue.remove(&self.ticket) {
-            Some(_) => load.queued -= self.cost,
-            None => load.in_flight -= self.cost,
+        if load.queue.remove(&self.ticket).is_some() {
+            load.queued -= self.cost;
+        } else {
+            load.in_flight -= self.cost;
+            if self.is_applied || now - self.since > lane.request_timeout * 3 / 2 {
+                load.latency = now - self.since;
+            }
         }
         if self.is_applied {
             load.rate = (lane.rate(&load, now) + self.cost as f64 / lane.period(), now);
-            load.latency = now - self.since;
         }
         while load.queue.values().next().is_some_and(|it| lane.has_room(&load, it.timeout, now))
             && let Some((_, next)) = load.queue.pop_first()
