@@ -168,3 +168,15 @@ async fn a_change_is_reverted_once_and_the_status_stays() {
     store.set(CLAIM, "spec.size", "larger".into()).await;
     assert_says(&store.undo(&["--object=pvc/data", "--yes"]), 1, &["does not allow every change"]);
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn what_is_back_neither_begins_nor_splits_a_burst() {
+    let store = Store::start().await;
+    for (back, gone) in [(SECRET, CLAIM), (DEPLOYMENT, WIDGET)] {
+        let object = store.get(back).await;
+        store.delete(&[back]).await;
+        store.put(back, object).await;
+        store.delete(&[gone]).await;
+    }
+    store.lists(["PersistentVolumeClaim shop/data, Deployment shop/web, Widget shop/blue"]);
+}

@@ -119,6 +119,7 @@ impl Groups<'_> {
         let first = &self.history.removals[one.min(other)];
         let second = &self.history.removals[one.max(other)];
         if self.history.are_close(first.began, second.began)
+            && first.returned.is_none_or(|at| at > second.began)
             && second.facts.create_revision < first.began
             && ![first, second].iter().any(|removal| self.history.is_uninstall(removal))
         {
@@ -178,8 +179,8 @@ impl Groups<'_> {
                 }
             }
         }
-        let mut previous = HashMap::new();
-        for (index, Removal { facts, .. }, key) in &direct {
+        let mut previous: HashMap<u64, Vec<usize>> = HashMap::new();
+        for (index, Removal { facts, began, .. }, key) in &direct {
             let is_applied = facts.applied_ms.is_some();
             let kind = tag((key.namespace, key.directory));
             let tags = match key.namespace {
@@ -191,8 +192,14 @@ impl Groups<'_> {
                 None => vec![kind],
             };
             for name in tags {
+                // What a controller has put back at once must not break the chain.
+                let earlier = previous.entry(name).or_default();
+                let is_back = |other: &mut usize| {
+                    history.removals[*other].returned.is_some_and(|at| at < *began)
+                };
+                while earlier.pop_if(is_back).is_some() {}
                 // An operator's steady deletions must not prolong a burst, unlike one pass.
-                let other: Option<usize> = previous.get(&name).copied();
+                let other = earlier.last().copied();
                 let is_pass = other.is_none_or(|other| {
                     let pair = [&history.removals[other], &history.removals[*index]];
                     pair[0].key < pair[1].key
@@ -201,7 +208,7 @@ impl Groups<'_> {
                 if let Some(other) = other.filter(|_| is_pass) {
                     self.link(*index, other);
                 }
-                previous.insert(name, *index);
+                earlier.push(*index);
             }
         }
         let sweeps = direct.chunk_by(|(_, one, key), (_, other, next)| {
@@ -212,8 +219,10 @@ impl Groups<'_> {
         for sweep in sweeps {
             let namespaces: HashSet<_> = sweep.iter().map(|(.., key)| key.namespace).collect();
             if namespaces.len() >= MIN_SWEPT_NAMESPACES {
-                for pair in sweep.windows(2) {
-                    self.link(pair[0].0, pair[1].0);
+                for (at, (index, ..)) in sweep.iter().enumerate() {
+                    for (next, ..) in sweep[at + 1..].iter().take(MAX_NEIGHBORS) {
+                        self.link(*index, *next);
+                    }
                 }
             }
         }
