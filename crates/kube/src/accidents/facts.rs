@@ -153,6 +153,9 @@ fn keeper(key: &Key<'_>, object: &Value) -> Keeper {
             object["status"]["phase"] == "Released"
                 && spec["persistentVolumeReclaimPolicy"] == "Delete"
         }
+        "apiregistration.k8s.io/apiservices" => {
+            metadata["labels"]["kube-aggregator.kubernetes.io/automanaged"].is_string()
+        }
         "secrets" => key.name.starts_with("bootstrap-token-"),
         _ => BOOKKEEPING.contains(&key.resource),
     };
