@@ -123,7 +123,8 @@ async fn a_stale_term_is_ignored() {
 async fn a_new_term_forgets_what_an_old_one_decided() {
     let fixture = Fixture::leading();
     after(0.1).await;
-    (0..40).for_each(|id| fixture.grant(id + 1, 2));
+    let count = REVOKES_IN_FLIGHT as i64 + 24;
+    (0..count).for_each(|id| fixture.grant(id + 1, 2));
     fixture.cluster.stuck.store(true, Ordering::SeqCst);
     after(2.405).await;
     fixture.cluster.depose();
@@ -133,11 +134,11 @@ async fn a_new_term_forgets_what_an_old_one_decided() {
         .iter()
         .filter(|command| matches!(command, proposal::Command::LeaseExpire(_)))
         .count();
-    assert_eq!(revokes, 16, "the others waited");
+    assert_eq!(revokes, REVOKES_IN_FLIGHT, "the others waited");
     before.iter().for_each(|revoke| drop(fixture.cluster.apply(revoke)));
     fixture.cluster.stuck.store(false, Ordering::SeqCst);
     fixture.cluster.lead(3);
-    for id in 1..=40 {
+    for id in 1..=count {
         let ttl_secs = fixture.renew(id).await.expect("leads");
         assert_eq!(ttl_secs > 0, fixture.cluster.alive(id), "lease {id}");
     }
