@@ -115,7 +115,7 @@ pub static UNDO: Command = Command {
             "exclude",
             FlagKind::List,
             "",
-            "Leave out these objects and their dependents: RESOURCE[/NAMESPACE][/NAME]",
+            "Leave these out, with their dependents: RESOURCE[/NAMESPACE[/NAME]] or RESOURCE/NAME",
         ),
         Flag::new(
             "wait",
