@@ -381,7 +381,7 @@ pub const RUSD_ONLY: &[Flag] = &[
         "0",
         Implemented,
         "Makes the file:// directory of --rusd-backup-to this member's own, and limits it to this \
-         size, such as 2GiB. The oldest changes give way. 0 means that all members share it.",
+         size, such as 2GiB: the oldest changes give way. 0 means that all members share it.",
     ),
     flag(
         "rusd-canary",
