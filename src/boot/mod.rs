@@ -496,6 +496,7 @@ async fn get_ready(
     }
     let directory = server.engine.directory();
     let _ = tokio::task::spawn_blocking(move || bootstrap::mark_joined(&directory)).await;
+    stop.run_until_cancelled(rusd_server::repair::await_first_comparison(server)).await;
     tracing::info!(local_member_id = %format_args!("{:x}", server.identity.member_id), cluster_id = %format_args!("{:x}", server.identity.cluster_id),
         "published local member to cluster through raft");
     // The leader of a new cluster decides the cluster version at once, and some clients check it.

@@ -21,6 +21,7 @@ pub use replace::finish_replacement;
 pub(crate) use replace::serve_replace;
 pub use startup::StartupRepair;
 pub(crate) use unblock::serve_value;
+pub use verify::await_first_comparison;
 pub(crate) use verify::request_comparison;
 
 use crate::Server;

@@ -9,6 +9,21 @@ use crate::kv_hash::local_hash;
 use rusd_config::RepairMode;
 use rusd_identity::repair_record::Trust;
 use rusd_network::{CallError, Client, TrafficClass, pb};
+use std::time::Duration;
+
+/// How long a start waits for its first comparison, and the largest store for which that suffices.
+const FIRST_COMPARISON_TIMEOUT: Duration = Duration::from_secs(2);
+const FIRST_COMPARISON_BYTES_MAX: u64 = 16 << 20;
+
+/// After a migration or restore, lets a small store be compared before clients read it.
+pub async fn await_first_comparison(server: &Server) {
+    let is_first = server.repair.record.borrow().trust.is_none();
+    let is_small = server.state.sizes().live <= FIRST_COMPARISON_BYTES_MAX;
+    if is_first && is_small && server.config.repair_mode() != RepairMode::Off {
+        let compared = wait_until(server, || trust(server) != Trust::Uncompared);
+        let _ = tokio::time::timeout(FIRST_COMPARISON_TIMEOUT, compared).await;
+    }
+}
 
 /// Never returns.
 pub(super) async fn run(server: &Server) {
@@ -61,7 +76,9 @@ async fn decide(server: &Server, before: Trust) -> Trust {
             None => {}
         }
         previous = result;
-        tokio::time::sleep(attempts.next_delay()).await;
+        let delay = attempts.next_delay();
+        let is_urgent = result.is_some() || server.consensus.status().leader == 0;
+        tokio::time::sleep(if is_urgent { Attempts::MIN_DELAY } else { delay }).await;
     }
 }
 
