@@ -36,7 +36,7 @@ const CLEAR_GRACE_PERIOD: Duration = Duration::from_secs(2);
 /// A new leader with at least this many leases spreads their expiries over time.
 const MIN_LEASES_TO_SPREAD: usize = 1000;
 /// Expiry rate when expiries are spread.
-const SPREAD_EXPIRIES_PER_SECOND: u32 = 750;
+const SPREAD_EXPIRIES_PER_SECOND: u32 = 15_000;
 
 #[cfg_attr(test, derive(Clone))]
 pub(super) struct LeaseClock {
@@ -279,7 +279,7 @@ impl LeaseClock {
     }
 
     /// Sets a new leader's deadlines: each lease's full or checkpointed TTL, plus the extension.
-    /// With many leases, at most 750 expire per second. Checkpoints are scheduled early, because
+    /// With many leases, their expiries are spread out. Checkpoints are scheduled early, because
     /// leaders may crash repeatedly.
     pub fn promote(&mut self, leases: &[state::Lease]) {
         let extension = self.extension;
@@ -291,7 +291,7 @@ impl LeaseClock {
             leases.iter().map(|lease| (left(lease), lease)).collect();
         expiries.sort_unstable_by_key(|(left, lease)| (*left, lease.id));
         let spread = expiries.len() >= MIN_LEASES_TO_SPREAD;
-        // Earliest time for the next expiry, keeping expiries 1/750 s apart.
+        // Earliest time for the next expiry.
         let mut free = Duration::ZERO;
         for (left, lease) in expiries {
             let left = if spread { left.max(free) } else { left };

@@ -35,17 +35,20 @@ async fn a_deposed_leader_proposes_nothing() {
 #[tokio::test(start_paused = true)]
 async fn a_new_leader_spreads_mass_expiry() {
     let cluster = Arc::new(Cluster::default());
-    for id in 1..=3000 {
+    for id in 1..=30_000 {
         let _ = cluster.grant(id, 5);
     }
     let fixture = Fixture::new(cluster);
     fixture.cluster.lead(1);
-    assert!(fixture.leases.by_remaining().is_some_and(|ids| ids.len() == 3000));
+    assert!(fixture.leases.by_remaining().is_some_and(|ids| ids.len() == 30_000));
     let clock = fixture.leases.clock.lock();
     let mut ends: Vec<Instant> = clock.leases.values().map(|deadline| deadline.at).collect();
     ends.sort_unstable();
     assert!(ends[0] >= Instant::now() + Duration::from_secs(6));
-    assert!(ends.windows(752).all(|window| window[751] - window[0] >= Duration::from_secs(1)));
+    assert!(
+        ends.windows(15_002).all(|window| window[15_001] - window[0] >= Duration::from_secs(1))
+    );
+    assert!(ends[29_999] - ends[0] <= Duration::from_secs(2));
 }
 
 /// While the leader's disk hangs, the other members and lease time move on.
