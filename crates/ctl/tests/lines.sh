@@ -625,6 +625,6 @@ etcdctl check datascale --load=huge
 ctl make-mirror
 ctl put from/1 a; ctl put from/2 b; ctl make-mirror $E --prefix=from/ --dest-prefix=to/ & until ctl get to/2 | grep -q b; do :; done; kill $!; ctl get to/ --prefix
 ctl make-mirror $E --prefix=from/ --dest-prefix=on/ & until ctl get on/2 | grep -q b; do :; done; ctl put from/3 c; until ctl get on/3 | grep -q c; do :; done; kill $!
-for t in $(seq 10 20); do { echo; seq -f "put pages/$t%g x" 100 199; echo; echo; } | ctl txn >/dev/null; done; ctl make-mirror $E --prefix=pages/ --dest-prefix=paged/ & until ctl get paged/20199 | grep -q x; do sleep 0.2; done; kill $!; ctl get paged/ --prefix --print-value-only | wc -l
+for t in $(seq 10 20); do { echo; seq -f "put pages/$t%g x" 100 199; echo; echo; } | ctl txn >/dev/null; done; ctl make-mirror $E --prefix=pages/ --dest-prefix=paged/ >/dev/null & until ctl get paged/20199 | grep -q x; do sleep 0.2; done; kill $!; ctl get paged/ --prefix --print-value-only | wc -l
 r=$(ctl put was/old x -w fields | awk '/"Revision"/ {print $3}'); printf '\nput was/is1 a\nput was/is2 b\nput was/is3 c\n\n\n' | ctl txn; ctl del was/is1; ctl put was/is4 d; ctl make-mirror $E --prefix=was/ --no-dest-prefix --rev=$((r + 1)) --max-txn-ops=2 & until ctl get is4 | grep -q d; do :; done; kill $!; ctl get old; ctl get is --prefix -w json
 ctl make-mirror $DEAD --dest-prefix=a --no-dest-prefix

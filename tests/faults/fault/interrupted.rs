@@ -10,6 +10,7 @@ use rusd_testkit::linearizability::history::Call;
 use rusd_testkit::shim::DieAt;
 use rusd_testkit::values::incompressible;
 use std::time::{Duration, Instant};
+use tokio_util::sync::CancellationToken;
 
 const LOAD: Load = Load { clients: 6, value_bytes_max: 4000, tenants: 0 };
 /// Keeps the log so short that a member that was down needs a snapshot, and members purge
@@ -134,7 +135,8 @@ fn members_recover_from_crashes_during_purge_and_compaction() {
             return;
         }
         let trial = Trial::begin(&world, LOAD);
-        let compacting = compact_all_the_time(&world, &trial);
+        let stop = CancellationToken::new();
+        let compacting = compact_all_the_time(&world, &trial, stop.clone());
         for member in &mut world.cluster.members {
             // From its next start on, it also cleans and unlinks segments.
             member.environment.push(("RUSD_TEST_SEGMENT_BYTES".into(), "32768".into()));
@@ -150,18 +152,24 @@ fn members_recover_from_crashes_during_purge_and_compaction() {
             world.cluster.start(member);
             world.cluster.wait_ready(member).await;
         }
-        compacting.abort();
+        // An aborted call would take effect, and be missing from the history.
+        stop.cancel();
+        compacting.await.expect("it ends");
         trial.verify(&mut world, Default::default()).await.assert_clean();
     });
 }
 
 /// Compacts physically again and again, up to the revision that all watchers have recorded.
-fn compact_all_the_time(world: &World, trial: &Trial) -> tokio::task::JoinHandle<()> {
+fn compact_all_the_time(
+    world: &World,
+    trial: &Trial,
+    stop: CancellationToken,
+) -> tokio::task::JoinHandle<()> {
     let clients: Vec<_> =
         (0..world.len()).map(|member| world.client(member, Duration::from_secs(5))).collect();
     let shared = trial.shared.clone();
     tokio::spawn(async move {
-        for number in 0.. {
+        for number in (0..).take_while(|_| !stop.is_cancelled()) {
             let revision = shared.compactable.load(std::sync::atomic::Ordering::Relaxed);
             let member = number % clients.len();
             let compaction = Call::Compact { revision, physical: true };
