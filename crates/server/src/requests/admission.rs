@@ -112,9 +112,9 @@ impl Admission {
     pub async fn admit(&self, bytes: usize, deadline: Option<Instant>) -> Result<Permit, Error> {
         let lane = if bytes < LARGE_BYTES { &self.small } else { &self.large };
         let (mut permit, waiting) = lane.enter(bytes + REQUEST_COST, deadline)?;
-        let Some(Waiting { admitted, patience, timeout }) = waiting else { return Ok(permit) };
+        let Some(Waiting { admitted, max_wait, timeout }) = waiting else { return Ok(permit) };
         // Few requests wait, so the others do not carry the timer.
-        if Box::pin(tokio::time::timeout(patience, admitted)).await.is_err() {
+        if Box::pin(tokio::time::timeout(max_wait, admitted)).await.is_err() {
             return Err(lane.refuse(&mut lane.load.lock(), timeout));
         }
         permit.since = Instant::now();
@@ -125,7 +125,7 @@ impl Admission {
 struct Waiting {
     admitted: oneshot::Receiver<()>,
     /// The part of `timeout` that the request may spend in the queue.
-    patience: Duration,
+    max_wait: Duration,
     timeout: Duration,
 }
 
@@ -147,8 +147,8 @@ impl Lane {
             return Ok((permit(), None));
         }
         let reserve = (load.latency * 3 / 2).clamp(timeout / 10, timeout / 2);
-        let patience = left.saturating_sub(reserve).min(self.max_wait);
-        let is_late = load.queued as f64 > self.rate(&load, now) * patience.as_secs_f64() / 2.0;
+        let max_wait = left.saturating_sub(reserve).min(self.max_wait);
+        let is_late = load.queued as f64 > self.rate(&load, now) * max_wait.as_secs_f64() / 2.0;
         let is_overloaded = now < load.overloaded_until && timeout <= load.missed_timeout * 3 / 2;
         if load.queued > self.max_queued || (is_late && is_overloaded) {
             return Err(self.refuse(&mut load, timeout));
@@ -156,7 +156,7 @@ impl Lane {
         let (admitted, receiver) = oneshot::channel();
         load.queue.insert(ticket, Queued { cost, timeout, admitted });
         load.queued += cost;
-        Ok((permit(), Some(Waiting { admitted: receiver, patience, timeout })))
+        Ok((permit(), Some(Waiting { admitted: receiver, max_wait, timeout })))
     }
 
     /// The time constant of the rate, in seconds.
