@@ -54,7 +54,7 @@ impl Engine {
         let number = self.db_number();
         // An open descriptor would keep the space of a replaced file.
         let verified = self.verify_db(&|bytes| pace(bytes) && self.db_number() == number);
-        self.mend_db(number, verified)
+        self.repair_db(number, verified)
     }
 
     /// Scrubs the journal.
@@ -78,7 +78,7 @@ impl Engine {
         }
         // The writer takes the next id for a deleted journal.
         let renew = || self.enable_journal(directory, mark.id.wrapping_add(2));
-        self.mend(verified, &|| renew().map_err(ScrubError::Postponed))
+        self.repair_file(verified, &|| renew().map_err(ScrubError::Postponed))
     }
 
     /// Scrubs a file in the member directory that should hold `text`.
@@ -88,7 +88,7 @@ impl Engine {
     pub fn scrub_file(&self, name: &str, text: &str) -> Result<(), ScrubError> {
         let path = self.directory().join(name);
         let rewrite = || write_durably(&path, text).map_err(ScrubError::Postponed);
-        self.mend(verify_text(&path, text), &rewrite)
+        self.repair_file(verify_text(&path, text), &rewrite)
     }
 
     /// Writes the data files again that would vanish with this process. It reads no others.
@@ -99,7 +99,7 @@ impl Engine {
         let segments = self.check_segments(0, &Segments::check_name);
         let number = self.db_number();
         let named = self.disk().check_name();
-        self.mend_db(number, named).and(segments)
+        self.repair_db(number, named).and(segments)
     }
 
     /// Writes and syncs one byte, so that even an idle member notices that its disk
@@ -145,7 +145,7 @@ impl Engine {
     }
 
     /// Calls `rewrite` if a check has found damage.
-    fn mend(
+    fn repair_file(
         &self,
         verified: Result<(), ScrubError>,
         rewrite: &dyn Fn() -> Result<(), ScrubError>,
@@ -178,7 +178,7 @@ impl Engine {
             let pointers = self.shared().directory.pointers(self.db_number());
             pointers.iter().try_for_each(|(path, text)| verify_text(path, text))
         });
-        self.mend(verified, &|| self.run(Job::Pointers).map_err(ScrubError::Postponed))
+        self.repair_file(verified, &|| self.run(Job::Pointers).map_err(ScrubError::Postponed))
     }
 
     fn verify_db(&self, pace: Pace<'_>) -> Result<(), ScrubError> {
@@ -205,11 +205,11 @@ impl Engine {
         Ok(())
     }
 
-    fn mend_db(&self, number: u64, verified: Result<(), ScrubError>) -> Result<(), ScrubError> {
+    fn repair_db(&self, number: u64, verified: Result<(), ScrubError>) -> Result<(), ScrubError> {
         if self.db_number() != number {
             return Ok(());
         }
-        self.mend(verified, &|| {
+        self.repair_file(verified, &|| {
             self.scrub_pointers()?;
             let old = self.disk().file_path();
             match self.relocate(&|_| ()) {
@@ -243,7 +243,7 @@ impl Engine {
             if !is_used() {
                 continue;
             }
-            match self.mend(verified, &|| self.evacuate(&segments, number)) {
+            match self.repair_file(verified, &|| self.evacuate(&segments, number)) {
                 Err(error @ ScrubError::Postponed(_)) if is_used() => outcome = Err(error),
                 Err(error) if is_used() => return Err(error),
                 _ => {}
