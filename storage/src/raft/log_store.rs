@@ -442,9 +442,18 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         Ok(())
     }
 
+    /// openraft serves nothing meanwhile, not even the index for a read or a keep-alive. So this
+    /// waits for the disk only if the log loses all of its entries, or its last delta.
     async fn purge(&mut self, upto: LogId) -> Result<(), io::Error> {
-        durable(|done| self.engine.purge(position(&upto), done)).await?;
-        self.state.delta_entries().shrunk(&self.engine);
+        let deltas = self.state.delta_entries();
+        let keeps_entries = self.bounds().0.is_some_and(|(_, last)| last.index > upto.index);
+        if keeps_entries && deltas.last().is_none_or(|last| last > upto.index) {
+            // A crash only leaves more log, and an error takes the store out of service.
+            self.engine.purge(position(&upto), Box::new(drop));
+        } else {
+            durable(|done| self.engine.purge(position(&upto), done)).await?;
+            deltas.shrunk(&self.engine);
+        }
         tracing::info!(compact_index = upto.index, "compacted Raft logs");
         Ok(())
     }

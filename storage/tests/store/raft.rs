@@ -1,7 +1,7 @@
 //! Runs openraft's own log suite on the real store, and tests the state across
 //! restarts and snapshots.
 
-use futures::StreamExt;
+use futures::{FutureExt, StreamExt};
 use openraft::RaftSnapshotBuilder;
 use openraft::entry::RaftEntry;
 use openraft::storage::{RaftLogStorage, RaftStateMachine};
@@ -280,4 +280,25 @@ async fn read_ahead_is_bounded_and_loses_no_command() {
     }
     let expected = (0..19).filter(|index| *index != 7).map(|index| value(index).into_bytes());
     assert!(all(&store).kvs.iter().map(|kv| kv.value.to_vec()).eq(expected));
+}
+
+#[tokio::test]
+async fn a_routine_purge_does_not_hold_up_consensus_on_a_busy_disk() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let mut member = Member::open(directory.path());
+    member.put("old", "1").await.expect("a put");
+    member.settle().await;
+    let upto = member.opened.state.applied().expect("entries");
+    member.put("new", "2").await.expect("a put");
+    // Completions run on the writer thread, so this one blocks it.
+    let (release, released) = std::sync::mpsc::channel::<()>();
+    let (block, blocked) = std::sync::mpsc::channel();
+    member.opened.engine.sync(Box::new(move |_| _ = (block.send(()), released.recv())));
+    blocked.recv().expect("the writer runs");
+    let purged = member.opened.log_store.purge(log_id(upto)).now_or_never();
+    drop(release);
+    assert!(matches!(purged, Some(Ok(()))), "{purged:?}");
+    member.opened.engine.close().expect("closed");
+    drop(member);
+    assert_eq!(opened(directory.path()).expect("it opens").log_store.bounds().1, Some(upto));
 }
