@@ -71,6 +71,7 @@ pub use format::lowest_format;
 pub use incoming::IncomingDb;
 pub use metrics::EngineMetrics;
 pub use options::{Compression, Faults, Options, StorageFormat};
+pub use reclaim::ShrinkFrame;
 pub use sections::{Cut, FindCuts};
 pub(crate) use segments::IndexedFrame;
 pub use segments::correct_flipped_bits;

@@ -5,11 +5,11 @@
 //! then unlinked. The caller's thread reads them, so that a cold read delays no write. The older
 //! formats need a copy of the whole store, which is made while it still fits.
 
-use super::Engine;
 use super::copy::Throttle;
 use super::headroom::free_reserve;
 use super::queue::Job;
 use super::segments::SegmentUsage;
+use super::{Engine, FrameId, Span};
 use crate::error::StorageError;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -20,9 +20,20 @@ const GARBAGE_DIVISOR: u64 = 8;
 /// The same for a defragmentation.
 const THOROUGH_GARBAGE_DIVISOR: u64 = 32;
 
+/// Is offered each frame that is about to be moved. Returns whether it has queued a replacement.
+pub type ShrinkFrame<'a> = &'a dyn Fn(FrameId, Span) -> bool;
+
+/// Moves every frame as it is.
+pub(super) const KEEP_FRAMES: ShrinkFrame<'static> = &|_, _| false;
+
 impl Engine {
     /// Reclaims space if that is due. It blocks.
     pub fn reclaim(&self) {
+        self.reclaim_with(KEEP_FRAMES);
+    }
+
+    /// Like [`Self::reclaim`], for a caller that can drop the dead records of the moved frames.
+    pub(crate) fn reclaim_with(&self, shrink: ShrinkFrame<'_>) {
         if self.is_low() && !self.has_segments() && self.shared().is_open.load(Ordering::Relaxed) {
             // Queued frames would take the space of the copy unseen.
             let _ = self.sync_now();
@@ -34,6 +45,7 @@ impl Engine {
             let tolerated = self.tolerated_garbage();
             self.clean_segments(
                 tolerated - (tolerated / 4).min(4 * self.shared().options.segment_bytes),
+                shrink,
             )
         } else {
             self.relocate(&|_| ())
@@ -63,7 +75,7 @@ impl Engine {
     /// # Errors
     /// As [`Self::relocate`].
     pub fn defragment(&self, throttle: Throttle<'_>) -> Result<(), StorageError> {
-        self.clean_segments(self.state_bytes() / THOROUGH_GARBAGE_DIVISOR)?;
+        self.clean_segments(self.state_bytes() / THOROUGH_GARBAGE_DIVISOR, KEEP_FRAMES)?;
         self.relocate(throttle)
     }
 
@@ -79,7 +91,7 @@ impl Engine {
     }
 
     /// Empties segments, the emptiest first, until at most `goal` bytes of garbage are left.
-    fn clean_segments(&self, goal: u64) -> Result<(), StorageError> {
+    fn clean_segments(&self, goal: u64, shrink: ShrinkFrame<'_>) -> Result<(), StorageError> {
         let shared = self.shared();
         let _alone = shared.cleaning.lock();
         let Some(segments) = shared.disk.read().segments().cloned() else { return Ok(()) };
@@ -122,7 +134,7 @@ impl Engine {
                     self.sync_now()?;
                     *queued = 0;
                 }
-                *queued += self.move_frame(id).inspect_err(|error| self.fail(error))?;
+                *queued += self.move_frame(id, shrink).inspect_err(|error| self.fail(error))?;
             }
             left -= victim.dead_bytes;
         }
@@ -135,10 +147,14 @@ impl Engine {
     }
 
     /// Queues a frame for the last segment, and returns its size.
-    pub(super) fn move_frame(&self, id: u64) -> Result<u64, StorageError> {
+    pub(super) fn move_frame(&self, id: u64, shrink: ShrinkFrame<'_>) -> Result<u64, StorageError> {
         let Some((disk, location)) = self.locate(id) else { return Ok(0) };
         let bytes = location.bytes();
-        if let Some((header, parts)) = location.read_parts(&disk, id)? {
+        let Some((header, parts)) = location.read_parts(&disk, id)? else { return Ok(bytes) };
+        // On a full disk a replacement would hold up the log, and a move does not.
+        if !self.is_low() && shrink(FrameId(id), header.span) {
+            self.wait_for_queue();
+        } else {
             self.push(Job::Rewrite(Box::new((location, header, parts))));
         }
         Ok(bytes)

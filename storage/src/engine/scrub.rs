@@ -17,6 +17,7 @@ use super::disk::Disk;
 use super::disk::synced::Synced;
 use super::files::write_durably;
 use super::queue::Job;
+use super::reclaim::KEEP_FRAMES;
 use super::segments::Segments;
 use super::sled_reader::{SEGMENT_BYTES, scrub as sled_files};
 use super::uncached::{Pace, ScrubError, UncachedFile};
@@ -268,7 +269,7 @@ impl Engine {
         let frames = if has_target() { segments.frames_in(number) } else { Vec::new() };
         let mut queued = 0;
         for id in frames {
-            queued += self.move_frame(id).map_err(ScrubError::Lost)?;
+            queued += self.move_frame(id, KEEP_FRAMES).map_err(ScrubError::Lost)?;
             if queued >= self.shared().options.segment_bytes {
                 self.barrier()?;
                 queued = 0;

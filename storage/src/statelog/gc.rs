@@ -17,7 +17,7 @@ use super::frame_table::{DeadPut, FrameInfo, FrameTable, Payload};
 use super::recovery::damaged;
 use super::unit::{Change, LocatedChange, Units, encode_head, encode_raw_delta, encode_record};
 use super::{FULL_BYTES, StateLog};
-use crate::engine::{Span, StateFrame};
+use crate::engine::{FrameId, Span, StateFrame};
 use crate::error::StorageError;
 use crate::types::{LogPosition, Record};
 use bytes::Bytes;
@@ -36,6 +36,8 @@ const READ_PER_STEP: usize = 1 << 20;
 const GARBAGE_DIVISOR: usize = 2;
 /// The same for a thorough cycle.
 const THOROUGH_GARBAGE_DIVISOR: usize = 16;
+/// The same for a frame that segment cleaning would copy anyway.
+const MOVED_GARBAGE_DIVISOR: usize = 6;
 /// A cycle leaves at most 1/N as much garbage as there are live bytes. A larger N saves disk, and
 /// rewrites frames more often.
 const LEFTOVER_DIVISOR: u64 = 4;
@@ -195,7 +197,7 @@ impl StateLog {
     /// checks in the index whether a record must stay. Returns false at the end of the cycle; the
     /// next call starts a new one. `try_flush` must be called once before each cycle.
     pub fn compact_step(&self, alive: &dyn Fn(&Record) -> bool) -> Result<bool, StorageError> {
-        self.frames.make_room();
+        self.frames.make_room(&|id, span| self.shrink(id, span, alive));
         let mut gc = self.gc.lock();
         if gc.retired {
             return Ok(false);
@@ -210,6 +212,20 @@ impl StateLog {
         }
         gc.next = next.unwrap_or(0);
         Ok(next.is_some())
+    }
+
+    /// Rewrites a frame that is about to be moved, so that its garbage is not copied. Returns
+    /// whether it was replaced. After an error it is left to the cycle, which reports that.
+    fn shrink(&self, id: FrameId, span: Span, alive: &dyn Fn(&Record) -> bool) -> bool {
+        let gc = self.gc.lock();
+        let listed = || self.table.read().from_index(span.first.index).filter(|info| info.id == id);
+        let worthwhile = listed().filter(|info| {
+            let table = self.table.read();
+            !gc.retired
+                && !table.is_last(info)
+                && info.collectable_bytes(table.image) * MOVED_GARBAGE_DIVISOR > info.bytes
+        });
+        worthwhile.is_some_and(|info| self.rewrite(vec![info], alive).is_ok() && listed().is_none())
     }
 
     /// Sets whether space is short, for the cycles that have not started.

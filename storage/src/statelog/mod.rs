@@ -26,7 +26,7 @@ pub use unit::find_cuts;
 pub(crate) use unit::{Change, Units, find_marks};
 
 use crate::command::state::Delta;
-use crate::engine::{Engine, FRAME_BYTES_MAX, FrameId, Piece, StateFrame};
+use crate::engine::{Engine, FRAME_BYTES_MAX, FrameId, Piece, ShrinkFrame, StateFrame};
 use crate::error::StorageError;
 use crate::measure::Measures;
 use crate::types::{LogPosition, Record, Revision};
@@ -66,7 +66,7 @@ pub trait Frames: Send + Sync {
         None
     }
     /// Blocks until the queue and the disk can take more frames. Hold no lock that Raft needs.
-    fn make_room(&self) {}
+    fn make_room(&self, _shrink: ShrinkFrame<'_>) {}
 }
 
 impl Frames for Engine {
@@ -89,9 +89,9 @@ impl Frames for Engine {
     fn read_pieces(&self, id: FrameId, wanted: &[RangeInclusive<Revision>]) -> Option<Vec<Piece>> {
         Engine::read_pieces(self, id, wanted)
     }
-    fn make_room(&self) {
+    fn make_room(&self, shrink: ShrinkFrame<'_>) {
         self.wait_for_queue();
-        self.reclaim();
+        self.reclaim_with(shrink);
     }
 }
 

@@ -3,6 +3,7 @@
 use crate::indexes::{index_and_close, key, open, options, txn, value};
 use rusd_storage::command::Range;
 use rusd_storage::raft::Options;
+use rusd_testkit::rng::Rng;
 use rusd_testkit::store::Member;
 use std::path::Path;
 
@@ -96,9 +97,10 @@ async fn a_compaction_reads_a_few_kib_for_each_change() {
 async fn a_start_and_its_first_compaction_skip_large_values() {
     const KEYS: usize = 3000;
     let directory = tempfile::tempdir().expect("a directory");
-    let member = filled(directory.path(), KEYS, 1, |number| value(number, 15_000, false)).await;
+    let mut member = filled(directory.path(), KEYS, 1, |number| value(number, 15_000, false)).await;
     // A start reads the whole log.
     member.opened.engine.purge(member.opened.state.applied().expect("entries"), Box::new(|_| ()));
+    member.settle().await;
     member.opened.engine.defragment(&|_| ()).expect("a healthy disk");
     index_and_close(member).await;
     let before = bytes_read();
@@ -109,4 +111,35 @@ async fn a_start_and_its_first_compaction_skip_large_values() {
     let mut member = verified.expect("it opens").replayed().await.expect("replayed");
     let read = compaction_bytes(&mut member, 0..10).await;
     assert!(read < KEYS * 15_000 / 20, "{read} bytes");
+}
+
+/// Segments are numbered in order, so the last name tells how much was written.
+#[tokio::test]
+async fn cleaning_a_segment_copies_little_garbage() {
+    const KEYS: usize = 1000;
+    let directory = tempfile::tempdir().expect("a directory");
+    let mut options = options();
+    options.engine.segment_bytes = 1 << 20;
+    let mut member = open(directory.path(), options).await;
+    let mut rng = Rng::new(1);
+    let mut written = [0; KEYS];
+    for put in 0..4 * KEYS {
+        let number = if put < KEYS { put } else { rng.below(KEYS as u64) as usize };
+        member.put(&key(number), &value(put, 15_000, false)).await.expect("a put");
+        written[number] = put;
+        if put % 250 == 0 {
+            member.compact(member.opened.state.store().revision()).await;
+            member.run_gc();
+        }
+    }
+    member.self_check().expect("consistent");
+    let files = std::fs::read_dir(member.opened.engine.directory().join("state-1"));
+    let numbers = files.expect("it lists").flatten().map(|file| file.path());
+    let last = numbers.filter_map(|path| path.file_stem()?.to_str()?.parse::<u32>().ok()).max();
+    assert!(last.is_some_and(|mib| mib < 92), "{last:?} MiB for 57 MiB of values");
+    index_and_close(member).await;
+    let member = open(directory.path(), large_segments()).await;
+    for (number, put) in written.into_iter().enumerate() {
+        assert!(member.value(&key(number)) == Some(value(put, 15_000, false)), "key {number}");
+    }
 }
