@@ -9,8 +9,8 @@
 //! It uses direct I/O where the file system supports it (`direct.rs`).
 //!
 //! Only appended entries and votes are logged; the Db is synced before any other operation. So the
-//! Db holds a prefix of the journal, and replay only adds the rest. After a crash of an earlier
-//! release it may also hold all of the journal, and more.
+//! Db holds a prefix of the journal, and replay only adds the rest. After a crash during a large
+//! batch it may also hold all of the journal, and more entries.
 //!
 //! | bytes of a record | content |
 //! |---|---|
@@ -57,6 +57,8 @@ const POSITION: usize = 16;
 /// The size of the file. The Db grows about twice as fast (log and state) and is synced after at
 /// most 1.6 MB, so a larger journal would rarely be used.
 const JOURNAL_BYTES: usize = 1 << 20;
+/// What the items of one record may take.
+pub const ITEM_BYTES_MAX: usize = JOURNAL_BYTES - HEADER;
 /// The system's page size, or a divisor of it.
 const PAGE_BYTES: usize = 4096;
 /// The buffer shrinks back to this size after a large batch.
@@ -179,11 +181,9 @@ impl Journal {
         (self.epoch, self.records, self.end) = (self.epoch + 1, 0, 0);
     }
 
-    /// Whether a record with `item_bytes` of items fits in the rest of the file, and whether it
-    /// fits in an empty journal.
-    pub fn fits(&self, item_bytes: usize) -> (bool, bool) {
-        let bytes = HEADER + item_bytes;
-        (self.end + bytes as u64 <= JOURNAL_BYTES as u64, bytes <= JOURNAL_BYTES)
+    /// Whether a record with `item_bytes` of items fits in the rest of the file.
+    pub fn fits(&self, item_bytes: usize) -> bool {
+        self.end + (HEADER + item_bytes) as u64 <= JOURNAL_BYTES as u64
     }
 
     /// Adds a vote to the next record.

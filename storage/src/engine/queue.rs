@@ -239,7 +239,7 @@ pub fn take_moves(jobs: &mut VecDeque<Job>) -> Vec<Job> {
 impl Job {
     /// Whether the job may wait for more entries to share its sync with.
     pub fn can_wait(&self) -> bool {
-        matches!(self, Self::Append(..)) || self.is_state_change()
+        matches!(self, Self::Append(..) | Self::LogFrames(..)) || self.is_state_change()
     }
 
     /// Whether the job concerns only state frames.
@@ -250,7 +250,7 @@ impl Job {
     /// Whether the job only appends, or needs no acknowledgement. The journal suffices for such
     /// jobs.
     pub fn is_append_only(&self) -> bool {
-        self.can_wait() || matches!(self, Self::Vote(..) | Self::LogFrames(..))
+        self.can_wait() || matches!(self, Self::Vote(..))
     }
 
     /// Size of the job's items in a journal record.

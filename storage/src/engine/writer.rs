@@ -4,7 +4,7 @@
 //!
 //! | the batch | what is synced | insertion into the Db |
 //! |---|---|---|
-//! | only appends, and fits in the journal | the journal | after the sync |
+//! | only appends, up to [`JOURNALED_BATCH_BYTES_MAX`] | the journal | after the sync |
 //! | anything else, or there is no journal | the Db | before the sync |
 //!
 //! Journaled entries are buffered until they fill a frame. A large batch is instead compressed into
@@ -48,6 +48,9 @@ const GROUP_COMMIT_MIN_LAST_BATCH: usize = 4;
 /// A batch with at least this many bytes of entries is compressed before it is journaled. Smaller
 /// ones would make small frames, and the disk syncs them about as fast uncompressed.
 const COMPRESSED_BATCH_BYTES: usize = 32 << 10;
+/// A larger batch syncs the Db instead. The journal would write it twice and save few syncs, since
+/// every few such batches reach sled's limit anyway.
+const JOURNALED_BATCH_BYTES_MAX: usize = 192 << 10;
 
 /// The state of the writer thread.
 pub struct Writer {
@@ -209,7 +212,7 @@ impl Writer {
         } else if self.waiting.is_empty() {
             Ok(())
         } else {
-            if self.journal.as_ref().is_some_and(Journal::is_lost) {
+            if self.journal.as_ref().is_some_and(|it| it.has_records() || it.is_lost()) {
                 self.renew_journal()?;
             } else {
                 self.sync()?;
@@ -247,13 +250,20 @@ impl Writer {
     }
 
     /// Makes this batch durable through the journal alone, and acknowledges it. Returns false if
-    /// that is impossible: the Db then holds all earlier acknowledged writes, and must be synced
-    /// for this batch too.
+    /// the Db must be synced for it instead.
     fn commit_to_journal(&mut self) -> Result<bool, StorageError> {
         let Some(journal) = &mut self.journal else { return Ok(false) };
-        let (fits, would_fit) = journal.fits(self.pending.iter().map(Job::journal_bytes).sum());
-        let by_journal = would_fit && self.pending.iter().all(Job::is_append_only);
-        if !(by_journal && fits) && journal.has_records() {
+        let bytes: usize = self.pending.iter().map(Job::journal_bytes).sum();
+        // A disk of its own may be faster, so the journal then takes all that fits.
+        let has_own_disk = self.shared.options.journal_dir.is_some();
+        let is_large =
+            bytes > if has_own_disk { journal::ITEM_BYTES_MAX } else { JOURNALED_BATCH_BYTES_MAX };
+        if is_large && self.pending.iter().all(Job::can_wait) {
+            // Replay skips the entries that the Db has, so one sync serves these and the journal's.
+            return Ok(false);
+        }
+        let by_journal = !is_large && self.pending.iter().all(Job::is_append_only);
+        if !(by_journal && journal.fits(bytes)) && journal.has_records() {
             // Only appends can be replayed after a crash regardless of how many the Db has.
             self.sync_all()?;
         }
@@ -496,7 +506,8 @@ impl DbWriter for Writer {
     }
 
     fn prepare_log_slot(&mut self, part: &StoredPart) -> Result<(), StorageError> {
-        if part.bytes.len() >= INSERTED_BYTES_MIN { self.pad_next_log_slot() } else { Ok(()) }
+        let bytes = part.bytes.len();
+        if bytes >= INSERTED_BYTES_MIN { self.pad_next_log_slot(bytes) } else { Ok(()) }
     }
 }
 

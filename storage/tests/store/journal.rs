@@ -337,8 +337,10 @@ fn entries_are_readable_before_and_after_they_fill_a_frame() {
 
 /// Small appends before and after it must still be replayed in order.
 #[test]
-fn a_large_append_is_journaled_if_it_fits() {
-    for (is_elsewhere, bytes) in [(false, 40_000), (true, 40_000), (false, 3 << 20)] {
+fn a_bulk_append_bypasses_the_journal() {
+    for (is_elsewhere, bytes) in
+        [(false, 40_000), (true, 300_000), (false, 300_000), (true, 3 << 20)]
+    {
         let bulk = LogEntry { body: incompressible(1, bytes).into(), ..entry(1) };
         let entries = [entry(0), bulk, entry(2)];
         let [directory, other] = [(); 2].map(|()| tempfile::tempdir().expect("a directory"));
@@ -356,7 +358,10 @@ fn a_large_append_is_journaled_if_it_fits() {
         }
         let journal = std::fs::read(disk.join("rusd-0000000000000007.journal")).expect("it reads");
         let sample = &entries[1].body[20_000..20_032];
-        assert_eq!(journal.windows(sample.len()).any(|bytes| bytes == sample), bytes < 1 << 20);
+        assert_eq!(
+            journal.windows(sample.len()).any(|bytes| bytes == sample),
+            bytes < if is_elsewhere { 1 << 20 } else { 192 << 10 }
+        );
     }
 }
 

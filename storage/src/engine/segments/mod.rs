@@ -224,8 +224,12 @@ impl Segments {
     }
 
     /// Whether a commit is due. That bounds the dirty pages, and what a restart applies again.
+    /// It comes early at the end of a segment, so that the next one syncs only one file.
     pub fn is_commit_due(&self) -> bool {
-        self.table.lock().uncommitted >= Some(self.options.segment_bytes)
+        let table = self.table.lock();
+        let smallest = self.options.segment_bytes;
+        table.uncommitted
+            >= Some(if table.is_last_full(smallest) { smallest / 8 } else { smallest })
     }
 
     /// Makes the records durable. After an error the segments must not be used again, because the
