@@ -30,9 +30,6 @@ const CHECKPOINT_BATCH: usize = 1000;
 /// Maximum number of checkpoint entries written by a departing leader, which bounds its successor's
 /// wait.
 const MAX_FINAL_CHECKPOINT_BATCHES: usize = 50;
-/// A lease with a pending keep-alive does not expire for this long, while its checkpoint is
-/// cleared.
-const CLEAR_GRACE_PERIOD: Duration = Duration::from_secs(2);
 /// A new leader with at least this many leases spreads their expiries over time.
 const MIN_LEASES_TO_SPREAD: usize = 1000;
 /// Expiry rate when expiries are spread.
@@ -171,7 +168,7 @@ pub(super) enum Renewal {
     Gone,
     /// The lease has expired; its revoke is not applied yet.
     Expiring(CancellationToken),
-    /// A checkpoint entry must settle first, which is quick.
+    /// A checkpoint entry must settle first.
     AwaitingCheckpoint(CancellationToken),
 }
 
@@ -468,26 +465,23 @@ impl LeaseClock {
         if deadline.expiry != ExpiryState::Open || deadline.at <= now {
             return Renewal::Expiring(deadline.settled());
         }
-        if deadline.checkpoint.is_in_flight() {
-            return Renewal::AwaitingCheckpoint(deadline.settled());
-        }
-        if deadline.checkpoint == CheckpointState::Set || lease.remaining_ttl_secs > 0 {
-            deadline.checkpoint = CheckpointState::Clearing;
-            let (settled, at) = (deadline.settled(), deadline.at.max(now + CLEAR_GRACE_PERIOD));
-            if at > deadline.at {
-                deadline.at = at;
-                self.expiries.push(Reverse((at, id)));
-            }
-            self.clears.push(id);
-            return Renewal::AwaitingCheckpoint(settled);
-        }
+        // It came in time, so it counts here at once, however long its response waits for the log.
         let ttl = secs(deadline.ttl_secs);
         deadline.at = now + ttl;
-        let (at, ttl_secs) = (deadline.at, deadline.ttl_secs);
-        self.expiries.push(Reverse((at, id)));
+        let renewal = if deadline.checkpoint.is_in_flight() {
+            Renewal::AwaitingCheckpoint(deadline.settled())
+        } else if deadline.checkpoint == CheckpointState::Set || lease.remaining_ttl_secs > 0 {
+            deadline.checkpoint = CheckpointState::Clearing;
+            let settled = deadline.settled();
+            self.clears.push(id);
+            Renewal::AwaitingCheckpoint(settled)
+        } else {
+            Renewal::Renewed(deadline.ttl_secs)
+        };
+        self.expiries.push(Reverse((now + ttl, id)));
         self.schedule_checkpoint(id, first_checkpoint_delay(ttl));
         self.shrink();
-        Renewal::Renewed(ttl_secs)
+        renewal
     }
 
     /// The lease is gone.

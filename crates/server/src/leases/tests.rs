@@ -26,6 +26,8 @@ struct Cluster {
     lost: Mutex<Vec<proposal::Command>>,
     /// Proposals are rejected with `TooManyRequests`.
     busy: AtomicBool,
+    /// What each proposal takes beyond the usual.
+    backlog: Mutex<Duration>,
     /// The cluster has a single member.
     alone: AtomicBool,
     /// One member runs an older release.
@@ -140,7 +142,8 @@ impl Leadership for Cluster {
             }
             let now = self.in_flight.fetch_add(1, Ordering::SeqCst) + 1;
             self.in_flight_max.fetch_max(now, Ordering::SeqCst);
-            tokio::time::sleep(Duration::from_millis(10)).await;
+            let backlog = *self.backlog.lock();
+            tokio::time::sleep(Duration::from_millis(10) + backlog).await;
             self.in_flight.fetch_sub(1, Ordering::SeqCst);
             while self.no_quorum.load(Ordering::SeqCst) {
                 tokio::time::sleep(Duration::from_millis(1)).await;

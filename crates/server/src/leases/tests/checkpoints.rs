@@ -101,3 +101,16 @@ async fn a_lease_lives_its_ttl_whatever_the_election_timeouts_of_its_leaders() {
         assert!(!cluster.alive(7), "from {before:?} to {then:?}");
     }
 }
+
+/// The keep-alive comes in time, while the checkpoint is in flight or after it is applied.
+#[tokio::test(start_paused = true)]
+async fn a_lease_does_not_expire_while_its_keep_alive_waits_for_a_slow_log() {
+    for checkpoint_secs in [0, 3] {
+        let fixture = Fixture::leading();
+        *fixture.cluster.backlog.lock() = Duration::from_secs(checkpoint_secs);
+        fixture.grant(7, 5);
+        after(4.2).await;
+        *fixture.cluster.backlog.lock() = Duration::from_secs(3);
+        assert_eq!(fixture.renew(7).await.ok(), Some(5), "a checkpoint of {checkpoint_secs} s");
+    }
+}
