@@ -39,6 +39,8 @@ const MIN_DEFAULT_INTERVAL: Duration = Duration::from_secs(300);
 /// The default interval is also at least this multiple of the last check's duration. With
 /// [`STEP_SLEEP_FACTOR`] that gives 0.1% of a core.
 const DEFAULT_INTERVAL_FACTOR: u32 = 200;
+/// A periodic check allows for a paced hash of this many bytes a second, beyond the usual timeout.
+const MIN_PACED_BYTES_PER_SEC: u64 = 8 << 20;
 /// Timeout of the hash RPC in the startup check.
 const INITIAL_RPC_TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -120,9 +122,10 @@ async fn peer_hashes(
 
 /// Requests and compares all members' hashes; `None` if there is no local hash.
 async fn compare_members(server: &Server, hash_request: pb::HashQuestion) -> Option<Comparison> {
+    let reading = Duration::from_secs(server.state.held_bytes() / MIN_PACED_BYTES_PER_SEC);
     let (own, others) = tokio::join!(
         local_hash(&server.state, hash_request),
-        peer_hashes(server, hash_request, RPC_TIMEOUT)
+        peer_hashes(server, hash_request, RPC_TIMEOUT + reading)
     );
     Some(compare(server.identity.member_id, own?, &others))
 }
