@@ -141,8 +141,10 @@ async fn over_tcp(server: SocketAddr, query: &Query) -> io::Result<Reply> {
 /// # Errors
 /// The system finds no such host.
 pub async fn resolve(host: &str, port: u16) -> io::Result<Vec<SocketAddr>> {
-    // Unlike Go, the system resolver skips `/etc/hosts` for names with a trailing dot.
-    if let Some(name) = host.strip_suffix('.') {
+    // Unlike Go, the system resolver skips `/etc/hosts` for names with a trailing dot, and that of
+    // a static build minds their case.
+    if host.ends_with('.') || host.contains(|letter: char| letter.is_ascii_uppercase()) {
+        let name = host.strip_suffix('.').unwrap_or(host);
         let text = tokio::fs::read_to_string(HOSTS).await.unwrap_or_default();
         let known: Vec<SocketAddr> =
             in_file(&text, name).map(|address| (address, port).into()).collect();
