@@ -53,7 +53,7 @@ struct Terminal {
 
 impl Terminal {
     /// `{peer}` in a flag stands for the member's peer URL.
-    fn start(columns: u16, flag: &str) -> Self {
+    fn start(columns: u16, flags: &str) -> Self {
         let mut size = libc::winsize { ws_row: 24, ws_col: columns, ws_xpixel: 0, ws_ypixel: 0 };
         let mut fds = [0; 2];
         // SAFETY: the pointers are valid or null, and nothing else owns the new descriptors.
@@ -69,7 +69,7 @@ impl Terminal {
         let [client, peer] = [(); 2].map(|()| format!("http://127.0.0.1:{}", ports::free()));
         let mut command = Command::new("sh");
         command.args(["-c", r#"exec "$@" 2>"$0""#, name.to_str().expect("UTF-8")]).arg(rusd());
-        command.current_dir(&dir).args(["--name=a", &flag.replace("{peer}", &peer)]);
+        command.current_dir(&dir).arg("--name=a").args(flags.replace("{peer}", &peer).split(' '));
         command.args(["--listen-client-urls", &client, "--advertise-client-urls", &client]);
         command.args(["--listen-peer-urls", &peer, "--initial-advertise-peer-urls", &peer]);
         let process = Process::spawn(command, &dir.path().join("stdout"));
@@ -92,9 +92,11 @@ impl Terminal {
 async fn a_terminal_shows_warnings_and_a_summary() {
     // A start that is slow, as on a busy host, shows its log too.
     eventually("a start without its log", || async {
-        let mut terminal = Terminal::start(80, "--max-request-bytes=20000000");
+        let flags = "--max-request-bytes=20000000 --quota-backend-bytes=40000000000";
+        let mut terminal = Terminal::start(80, flags);
         let shown = terminal.wait_for(HINT).await;
         assert!(shown.contains("WARN  [a] exceeded recommended request limit"), "{shown}");
+        assert!(shown.contains("WARN  [a] the quota exceeds the largest tested store"), "{shown}");
         assert!(Path::new(field(&shown, "Data")).is_dir(), "{shown}");
         follow(&shown);
         (!shown.contains("starting rusd")).then_some(())

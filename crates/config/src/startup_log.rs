@@ -9,6 +9,8 @@ use url::Url;
 /// etcd warns about a limit above this. A request is buffered several times and delays those behind
 /// it.
 const RECOMMENDED_REQUEST_BYTES: usize = 10 << 20;
+/// Covers the largest store that was tested, which `docs/production.md` describes.
+const TESTED_QUOTA_BYTES: u64 = 32 << 30;
 
 impl Config {
     /// Logs the configuration. `etcd_version` is the etcd version that this member is compatible
@@ -75,6 +77,13 @@ impl Config {
                 max_request_bytes = self.max_request_bytes,
                 recommended_request_bytes = RECOMMENDED_REQUEST_BYTES,
                 "exceeded recommended request limit"
+            );
+        }
+        if self.quota_bytes > Some(TESTED_QUOTA_BYTES) {
+            tracing::warn!(
+                quota_backend_bytes = self.quota_bytes,
+                tested_quota_bytes = TESTED_QUOTA_BYTES,
+                "the quota exceeds the largest tested store"
             );
         }
     }
