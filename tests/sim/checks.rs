@@ -38,7 +38,7 @@ pub async fn progress(cluster: &Cluster) {
 }
 
 /// The largest set of healthy members with healthy links between them, if it is a majority of each
-/// configuration.
+/// configuration. Once any member has joined, the others count only if all voters are in the set.
 fn healthy_quorum(cluster: &Cluster) -> Option<Seats> {
     let mut healthy = cluster.members();
     healthy.retain(|seat| {
@@ -51,9 +51,16 @@ fn healthy_quorum(cluster: &Cluster) -> Option<Seats> {
         (0..healthy.len()).filter(|at| bits >> at & 1 == 1).map(|at| healthy[at]).collect()
     });
     let (broken, configurations) = (cluster.broken_links.borrow(), cluster.configurations.borrow());
+    let seats = 0..cluster.seats.len();
+    let joined: Seats = seats.filter(|seat| cluster.seats[*seat].has_served.get()).collect();
+    let can_elect = |set: &Seats, voters: &Seats| {
+        let counted =
+            (set & voters).into_iter().filter(|it| joined.is_empty() || joined.contains(it));
+        voters.is_subset(set) || 2 * counted.count() > voters.len()
+    };
     subsets
         .filter(|set| !broken.iter().any(|(from, to)| set.contains(from) && set.contains(to)))
-        .filter(|set| configurations.iter().all(|all| 2 * (set & all).len() > all.len()))
+        .filter(|set| configurations.iter().all(|voters| can_elect(set, voters)))
         .max_by_key(Seats::len)
 }
 
@@ -152,6 +159,7 @@ pub async fn monitor(cluster: &Cluster) {
         let samples = futures::future::join_all(samples).await;
         for (seat, status, hash, client) in samples.into_iter().flatten() {
             clients.insert(seat, client);
+            cluster.seats[seat].has_served.set(true);
             let (header, term) = (status.header.unwrap_or_default(), status.raft_term);
             revision = revision.max(header.revision);
             if header.member_id == status.leader && *leaders.entry(term).or_insert(seat) != seat {

@@ -34,6 +34,8 @@ pub struct Seat {
     pub may_exit: Cell<bool>,
     /// It is joining or leaving, or has lost data. Any of its processes may exit.
     pub is_in_transition: Cell<bool>,
+    /// It has served a client, so it has joined, and its vote counts.
+    pub has_served: Cell<bool>,
     /// How its last process has exited.
     exit_code: Cell<Option<i32>>,
     pub disk: Cell<Disk>,
