@@ -170,9 +170,10 @@ func updateRandomPods(r *Round) (report.Sample, error) {
 // largeStore measures a store of pods that need not fit in memory.
 func largeStore() Scenario {
 	return Scenario{ID: "large", Members: 1, ByName: true, Flags: []string{"--quota-backend-bytes=137438953472"}, Workloads: []Workload{
-		{ID: "large-load", Title: "large store: create each pod and update it later, with watches, LISTs and compaction", Run: loadLargeStore},
-		{ID: "large-start", Title: "large store: start with a cold page cache, until the first linearizable get", Needs: "large-load", Run: startCold},
-		{ID: "large-join", Title: "large store: a second member joins under writes", Needs: "large-load",
+		{ID: "large-fill", Title: "large store: create all pods", Run: fillLargeStore},
+		{ID: "large-load", Title: "large store: update 150,000 random pods, with a watch, LISTs of a namespace and compaction", Needs: "large-fill", Run: loadLargeStore},
+		{ID: "large-start", Title: "large store: start with a cold page cache, until the first linearizable get", Needs: "large-fill", Run: startCold},
+		{ID: "large-join", Title: "large store: a second member joins under writes", Needs: "large-fill",
 			Note: "A probe sends a put and a get every 5 ms.", Run: func(r *Round) (report.Sample, error) {
 				return r.joinSecond(func(join func(context.Context) error) (report.Sample, error) {
 					ctx, cancel := context.WithTimeout(r.ctx, phaseTimeout)
@@ -183,11 +184,16 @@ func largeStore() Scenario {
 	}}
 }
 
-func loadLargeStore(r *Round) (report.Sample, error) {
+func fillLargeStore(r *Round) (report.Sample, error) {
 	r.kube = kube.New(r.podConfig(r.pods(scalePods), 2))
+	return r.podPhase(0, func(ctx context.Context) error { return r.kube.WritePods(ctx, 0) })
+}
+
+func loadLargeStore(r *Round) (report.Sample, error) {
+	updated := rand.New(rand.NewPCG(r.env.Seed, 6)).Perm(r.kube.Pods)[:min(r.kube.Pods, scalePods)]
 	var result *kube.Result
 	sample, err := r.podPhase(0, func(ctx context.Context) (err error) {
-		result, err = r.kube.Run(ctx, r.endpoints()[0], nil)
+		result, err = r.kube.Churn(ctx, r.endpoints()[0], updated)
 		return err
 	})
 	if err != nil {

@@ -132,7 +132,12 @@ func (o overload) run(r *Round, p *pool) (report.Sample, error) {
 			call()
 		}
 	}
-	go everySecond(func() { _, _ = bystander.KeepAliveOnce(ctx, lease.ID) })    // the lease shows the outcome
+	var slowestRenewal atomic.Int64
+	go everySecond(func() {
+		begin := time.Now()
+		_, _ = bystander.KeepAliveOnce(ctx, lease.ID) // the lease shows the outcome
+		slowestRenewal.Store(max(slowestRenewal.Load(), int64(time.Since(begin))))
+	})
 	go everySecond(func() { _, _ = bystander.Compact(ctx, f.revision.Load()) }) // it only bounds the disk usage
 	var peak float64
 	for _, writers := range o.writers {
@@ -159,6 +164,7 @@ func (o overload) run(r *Round, p *pool) (report.Sample, error) {
 	if err != nil {
 		return nil, fmt.Errorf("%.0f s after the overload: %w", time.Since(ended).Seconds(), err)
 	}
+	sample["renewal_s"] = time.Duration(slowestRenewal.Load()).Seconds()
 	if left.TTL < 0 {
 		sample["expired"] = 1
 	}

@@ -16,7 +16,7 @@ const (
 	quickWorkloads = "put-polite,put-64,put-64-cost,put-1000,range-l-64,range-l-64-cost,range-s-64,txn-put," +
 		"3m-put-64,3m-range-l-64,empty-start,fanout-one-key,keep-alive-64"
 	smokeWorkloads = "k8s-1m,incompressible,idle-connections,put-polite,put-64,range-l-64-cost," +
-		"txn-mixed,usual-lists,restart,list,tls-put-64,auth-put-64,overload-1m-small-fast,keys-compact,keys-list-50"
+		"txn-mixed,usual-lists,restart,list,tls-put-64,auth-put-64,overload-1m-small-fast,keys-compact,keys-list-50,large-load"
 )
 
 // matches reports whether a workload was requested: by the name of its scenario, by its own name, or by a prefix of it that isn't a whole name

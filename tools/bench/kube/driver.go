@@ -284,15 +284,17 @@ func (d *Driver) WritePods(ctx context.Context, version int) error {
 func (d *Driver) UpdatePods(ctx context.Context, numbers []int, times int) error {
 	ctx, fail := context.WithCancelCause(ctx)
 	defer fail(nil)
-	d.write(fail, func(w *writer) (err error) {
-		for i := w.id; i < len(numbers); i += writers {
-			for version := 1; version <= times && err == nil; version++ {
-				err = w.put(ctx, pods, numbers[i], version)
-			}
-		}
-		return err
-	})
+	d.write(fail, func(w *writer) error { return w.update(ctx, numbers, times) })
 	return context.Cause(ctx)
+}
+
+func (w *writer) update(ctx context.Context, numbers []int, times int) (err error) {
+	for i := w.id; i < len(numbers); i += writers {
+		for version := 1; version <= times && err == nil; version++ {
+			err = w.put(ctx, pods, numbers[i], version)
+		}
+	}
+	return err
 }
 
 func await(ctx context.Context, condition func() bool) error {

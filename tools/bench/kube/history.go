@@ -68,6 +68,13 @@ func (h *history) observe(event *mvccpb.Event, after int64, prevKV bool) (*write
 	return &all[version], nil
 }
 
+// skipEvents prepares a watch that begins after the writes so far.
+func (h *history) skipEvents() {
+	for i := range h.writes {
+		h.writes[i].watched = h.writes[i].revision
+	}
+}
+
 // verifyWatched checks that each write had its event. Writers and the watcher must have ended.
 func (h *history) verifyWatched() error {
 	for i := range h.writes {
@@ -84,6 +91,7 @@ type listing struct {
 	listed   []int64 // by object: mod revision * history.versions + version, or 0
 	count    int64
 	last     []byte
+	omits    func(number int) bool // the objects outside its range, if there are any
 }
 
 func (h *history) newListing() *listing {
@@ -115,6 +123,9 @@ func (h *history) verifyListing(l *listing) error {
 			if revision := all[version].revision; revision != 0 && revision <= l.revision {
 				want = revision*versions + int64(version)
 			}
+		}
+		if l.omits != nil && l.omits(number) {
+			want = 0
 		}
 		if got != want {
 			return fmt.Errorf("LIST at revision %d: pod %d has version %d and mod revision %d instead of %d and %d (revision 0: absent)",

@@ -1,6 +1,7 @@
 package kube
 
 import (
+	"bytes"
 	"context"
 	"errors"
 	"fmt"
@@ -36,6 +37,19 @@ type Result struct {
 // connect to watchEndpoint. Any failed request or wrong response is an error.
 func (d *Driver) Run(ctx context.Context, watchEndpoint string, pacer *load.Pacer) (*Result, error) {
 	d.pacer = pacer
+	return d.run(ctx, watchEndpoint, prefixes[pods], d.Pods*(d.Versions+eventsPerPod+1), (*writer).lifecycles)
+}
+
+// Churn is like Run for a cluster that WritePods has filled. It updates these pods once, and lists one namespace.
+func (d *Driver) Churn(ctx context.Context, watchEndpoint string, numbers []int) (*Result, error) {
+	d.histories[pods].skipEvents()
+	return d.run(ctx, watchEndpoint, prefixes[pods]+namespace(0)+"/", len(numbers), func(w *writer, ctx context.Context) error {
+		return w.update(ctx, numbers, 1)
+	})
+}
+
+// run watches, compacts and lists a prefix, while all writers do their work, which has so many writes in all.
+func (d *Driver) run(ctx context.Context, watchEndpoint, listed string, writes int, work func(*writer, context.Context) error) (*Result, error) {
 	ctx, fail := context.WithCancelCause(ctx)
 	defer fail(nil)
 	first, err := d.Revision(ctx)
@@ -81,10 +95,11 @@ func (d *Driver) Run(ctx context.Context, watchEndpoint string, pacer *load.Pace
 		return err
 	})
 	spawn(&background, ctx, func() error {
-		return d.compactPeriodically(ctx, first, d.Pods*(d.Versions+eventsPerPod+1), func(revision int64) error {
+		return d.compactPeriodically(ctx, first, writes, func(revision int64) error {
 			if len(listings) < listedPeriods {
 				l, begin := d.histories[pods].newListing(), time.Now()
-				if err := d.listPages(ctx, l, prefixes[pods]); err != nil {
+				l.omits = func(number int) bool { return !bytes.HasPrefix(d.key(pods, number), []byte(listed)) }
+				if err := d.listPages(ctx, l, listed); err != nil {
 					return err
 				}
 				result.ListSecs += time.Since(begin).Seconds() / listedPeriods
@@ -94,7 +109,7 @@ func (d *Driver) Run(ctx context.Context, watchEndpoint string, pacer *load.Pace
 		})
 	})
 	begin := time.Now()
-	result.Writes = d.write(fail, func(w *writer) error { return w.lifecycles(ctx) })
+	result.Writes = d.write(fail, func(w *writer) error { return work(w, ctx) })
 	result.Elapsed = time.Since(begin)
 	written.Store(true)
 	background.Wait()

@@ -14,6 +14,7 @@ var Metrics = []Metric{
 	{"plain_rate", "throughput, baseline", "/s", true},
 	{"offered", "load offered / baseline", "x", true},
 	{"recovery_s", "a small put afterwards", "s", false},
+	{"renewal_s", "slowest lease renewal", "s", false},
 	{"elections", "new terms", "", false},
 	{"expired", "renewed leases that expired", "", false},
 	{"paced_rate", "rate reached", "/s", true},
