@@ -43,7 +43,6 @@ var publishedRows = []publishedRow{
 	{"put-64-cost", "cpu_ms", "CPU per 1,000 small puts, 64 clients", false},
 	{"put-64-cost", "peak_mib", "peak resident memory under small puts", false},
 	{"range-l-64-cost", "cpu_ms", "CPU per 1,000 linearizable reads, 64 clients", false},
-	{"saturated-leader", "cpu_ms", "leader's CPU per 1,000 puts of 1 KiB, 3 members, 1,000 in flight", false},
 	{"3m-put-64", "rate", "throughput of small puts, 3 members, 64 clients", true},
 	{"3m-range-l-64", "rate", "throughput of linearizable reads, 3 members, 64 clients", true},
 }
