@@ -506,8 +506,7 @@ impl DbWriter for Writer {
     }
 
     fn prepare_log_slot(&mut self, part: &StoredPart) -> Result<(), StorageError> {
-        let bytes = part.bytes.len();
-        if bytes >= INSERTED_BYTES_MIN { self.pad_next_log_slot(bytes) } else { Ok(()) }
+        if part.bytes.len() >= INSERTED_BYTES_MIN { self.pad_next_log_slot() } else { Ok(()) }
     }
 }
 

@@ -7,7 +7,7 @@ use crate::engine::disk::{INSERTED_BYTES_MIN, RingName};
 use crate::engine::frame::{FrameKind, HEADER, Header};
 use crate::engine::location::FrameLocation;
 use crate::engine::log::{EncodedLogFrame, LogFrame, LogFrameBuilder};
-use crate::engine::{FRAME_BYTES_MAX, FrameId, LogEntry, Span, StateFrame};
+use crate::engine::{FrameId, LogEntry, Span, StateFrame};
 use crate::error::StorageError;
 use crate::types::LogPosition;
 use std::sync::atomic::Ordering;
@@ -60,15 +60,12 @@ impl Writer {
         }
     }
 
-    pub(super) fn pad_next_log_slot(&mut self, frame_bytes: usize) -> Result<(), StorageError> {
+    pub(super) fn pad_next_log_slot(&mut self) -> Result<(), StorageError> {
         let Some(slot) = self.log_slots.next_free() else { return Ok(()) };
-        let (writes, counted_max) = match self.disk.segments() {
-            // The ten writes rewrite this leaf and move one other, of two frames each at most. With
-            // the frame itself, that is the fivefold of a full frame for which the limit allows.
-            Some(_) => (LOG_PADDING_WRITES, FRAME_BYTES_MAX.saturating_sub(frame_bytes)),
-            None => (SHARED_FILE_PADDING_WRITES, INSERTED_BYTES_MIN),
-        };
-        self.count((writes.div_ceil(2) * INSERTED_BYTES_MIN).min(counted_max))?;
+        let writes =
+            self.disk.segments().map_or(SHARED_FILE_PADDING_WRITES, |_| LOG_PADDING_WRITES);
+        // The leaf that is rewritten holds at most one other frame.
+        self.count(writes.div_ceil(2) * INSERTED_BYTES_MIN)?;
         (0..writes).try_for_each(|_| self.disk.mark(RingName::Log, slot))
     }
 
