@@ -47,6 +47,8 @@ fn raft_config(config: &Config, timeouts: Timeouts) -> Result<openraft::Config, 
         heartbeat_interval,
         election_timeout_min,
         election_timeout_max,
+        // Above the backlog that admission allows: on a full channel openraft serves nothing.
+        state_machine_channel_size: Some(16_384),
         enable_tick: false,
         enable_elect: false,
         enable_pre_vote: Some(config.pre_vote),
