@@ -122,11 +122,15 @@ async fn cleaning_a_segment_copies_little_garbage() {
     options.engine.segment_bytes = 1 << 20;
     let mut member = open(directory.path(), options).await;
     let mut rng = Rng::new(1);
-    let mut written = [0; KEYS];
+    let mut written = [None; KEYS];
     for put in 0..4 * KEYS {
         let number = if put < KEYS { put } else { rng.below(KEYS as u64) as usize };
         member.put(&key(number), &value(put, 15_000, false)).await.expect("a put");
-        written[number] = put;
+        written[number] = Some(put);
+        if put % 20 == 0 {
+            member.delete(&key(number / 2), "").await;
+            written[number / 2] = None;
+        }
         if put % 250 == 0 {
             member.compact(member.opened.state.store().revision()).await;
             member.run_gc();
@@ -136,10 +140,14 @@ async fn cleaning_a_segment_copies_little_garbage() {
     let files = std::fs::read_dir(member.opened.engine.directory().join("state-1"));
     let numbers = files.expect("it lists").flatten().map(|file| file.path());
     let last = numbers.filter_map(|path| path.file_stem()?.to_str()?.parse::<u32>().ok()).max();
-    assert!(last.is_some_and(|mib| mib < 92), "{last:?} MiB for 57 MiB of values");
+    println!("{last:?} MiB were written for 57 MiB of values");
+    assert!(last.is_some_and(|mib| mib < 92));
     index_and_close(member).await;
     let member = open(directory.path(), large_segments()).await;
     for (number, put) in written.into_iter().enumerate() {
-        assert!(member.value(&key(number)) == Some(value(put, 15_000, false)), "key {number}");
+        assert!(
+            member.value(&key(number)) == put.map(|put| value(put, 15_000, false)),
+            "key {number}"
+        );
     }
 }
