@@ -585,6 +585,12 @@ impl Engine {
         self.shared().log.lock().frames.bytes()
     }
 
+    /// Whether [`Self::log_bytes`] still counts frames whose purge is queued.
+    pub fn is_purging(&self) -> bool {
+        let log = self.shared().log.lock();
+        log.frames.front().zip(log.floor).is_some_and(|(frame, at)| frame.last.index <= at.index)
+    }
+
     /// Stored bytes of state frames.
     pub fn state_bytes(&self) -> u64 {
         self.shared().state_bytes()

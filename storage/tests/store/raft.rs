@@ -296,9 +296,11 @@ async fn a_routine_purge_does_not_hold_up_consensus_on_a_busy_disk() {
     member.opened.engine.sync(Box::new(move |_| _ = (block.send(()), released.recv())));
     blocked.recv().expect("the writer runs");
     let purged = member.opened.log_store.purge(log_id(upto)).now_or_never();
+    let was_queued = member.opened.engine.is_purging();
     drop(release);
     assert!(matches!(purged, Some(Ok(()))), "{purged:?}");
     member.opened.engine.close().expect("closed");
+    assert!(was_queued && !member.opened.engine.is_purging());
     drop(member);
     assert_eq!(opened(directory.path()).expect("it opens").log_store.bounds().1, Some(upto));
 }

@@ -157,7 +157,8 @@ impl LogPurger {
     /// Whether the log exceeds its retention size and part of it can be purged.
     fn exceeds_retention(&self) -> bool {
         let covered = self.consensus.snapshot_index();
-        self.engine.log_bytes() > retention_bytes(&self.state, &self.engine)
+        !self.engine.is_purging()
+            && self.engine.log_bytes() > retention_bytes(&self.state, &self.engine)
             && self.engine.log_bounds().1.map_or(0, |floor| floor.index + 1) < covered
             && !self.consensus.is_any_member_behind(&self.state, &self.presence, covered)
     }
