@@ -139,13 +139,18 @@ fn a_full_disk_during_a_snapshot_transfer_loses_nothing() {
                 .any(|(name, bytes)| name != before[0].0 && bytes > PART_BYTES)
         };
         eventually("part of a snapshot", || async { begun().then_some(()) }).await;
+        // Filling can take longer than the rest of the transfer.
+        world.shims[follower].stall();
         world.disks[follower].fill();
-        let log = || world.cluster.log(follower);
+        world.shims[follower].resume();
         eventually("a complaint", || async {
-            log().to_lowercase().contains("no space left on device").then_some(())
+            let log = world.cluster.log(follower).to_lowercase();
+            assert!(!log.contains("snapshot installed"), "it was too late");
+            // The second is for a transfer that the stall has interrupted.
+            let complaints = ["no space left on device", "not enough disk space"];
+            complaints.iter().any(|text| log.contains(text)).then_some(())
         })
         .await;
-        assert!(!log().contains("snapshot installed"), "it was too late");
         world.shims[follower].heal();
         world.disks[follower].make_room();
         if world.cluster.members[follower].process().exit_status().is_some() {
