@@ -585,10 +585,11 @@ impl Engine {
         self.shared().log.lock().frames.bytes()
     }
 
-    /// Whether [`Self::log_bytes`] still counts frames whose purge is queued.
+    /// Whether [`Self::log_bytes`] still counts frames whose purge is queued. A frame that ends at
+    /// the floor is no proof: a truncation can leave one.
     pub fn is_purging(&self) -> bool {
         let log = self.shared().log.lock();
-        log.frames.front().zip(log.floor).is_some_and(|(frame, at)| frame.last.index <= at.index)
+        log.frames.front().zip(log.floor).is_some_and(|(frame, at)| frame.last.index < at.index)
     }
 
     /// Stored bytes of state frames.

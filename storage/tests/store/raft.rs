@@ -286,8 +286,10 @@ async fn read_ahead_is_bounded_and_loses_no_command() {
 async fn a_routine_purge_does_not_hold_up_consensus_on_a_busy_disk() {
     let directory = tempfile::tempdir().expect("a directory");
     let mut member = Member::open(directory.path());
-    member.put("old", "1").await.expect("a put");
-    member.settle().await;
+    for key in ["older", "old"] {
+        member.put(key, "1").await.expect("a put");
+        member.settle().await;
+    }
     let upto = member.opened.state.applied().expect("entries");
     member.put("new", "2").await.expect("a put");
     // Completions run on the writer thread, so this one blocks it.
@@ -303,4 +305,20 @@ async fn a_routine_purge_does_not_hold_up_consensus_on_a_busy_disk() {
     assert!(was_queued && !member.opened.engine.is_purging());
     drop(member);
     assert_eq!(opened(directory.path()).expect("it opens").log_store.bounds().1, Some(upto));
+}
+
+/// The log's size limit is suspended while a purge is queued.
+#[tokio::test]
+async fn a_truncation_down_to_the_purged_entries_is_no_queued_purge() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let mut member = Member::open(directory.path());
+    member.put("old", "1").await.expect("a put");
+    let upto = member.opened.state.applied().expect("entries");
+    member.put("new", "2").await.expect("a put");
+    member.settle().await;
+    let engine = member.opened.engine.clone();
+    engine.purge(upto, Box::new(|result| result.expect("purged")));
+    engine.truncate(upto.index + 1, Box::new(|result| result.expect("truncated")));
+    engine.close().expect("closed");
+    assert!(!engine.is_purging());
 }
