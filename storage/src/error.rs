@@ -84,14 +84,14 @@ pub enum StorageError {
     #[error("storage is closed: {0}")]
     Assertion(String),
     /// There is no disk space for a second file. The store continues with the current one.
-    #[error("storage is closed: {0}")]
+    #[error("{0}")]
     DiskFull(&'static str),
     /// The file being filled is unusable. The store continues with the current one, and the
     /// operation can be retried.
-    #[error("storage is closed: {0}")]
+    #[error("{0}")]
     Abandoned(&'static str),
     /// The path for a new store is occupied. It is not overwritten; an operator must check.
-    #[error("storage is closed: {0}")]
+    #[error("{0}")]
     Occupied(String),
     /// A snapshot was installed during a read. Retry on the new state.
     #[error("a snapshot has replaced this state")]
