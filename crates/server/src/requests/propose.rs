@@ -50,12 +50,12 @@ use std::time::{Duration, Instant};
 
 /// etcd's limit on committed but unapplied entries.
 const MAX_APPLY_BACKLOG: u64 = 5000;
-/// The limit for lease revokes. They free resources, so it is higher, as in etcd.
-const MAX_PRIORITY_APPLY_BACKLOG: u64 = 10_000;
 /// No larger command bypasses admission control.
 const MAX_PRIORITY_BYTES: usize = 512;
 /// Maximum number of requests waiting on this member.
 const MAX_WAITERS: usize = 100_000;
+/// Commands that must get through an overload have this multiple of both limits.
+const PRIORITY_FACTOR: usize = 2;
 /// Delay before retrying a rejected proposal; a leader change cuts it short.
 const RETRY_DELAY: Duration = Duration::from_millis(20);
 /// Deltas of values of this size take long enough to delay the other tasks of a thread.
@@ -369,6 +369,12 @@ fn is_load(command: &proposal::Command) -> bool {
     matches!(command, Put(_) | DeleteRange(_) | Txn(_) | LeaseGrant(_))
 }
 
+/// Whether a command is refused while so many requests wait, and so many entries are unapplied.
+fn exceeds_limits(command: &proposal::Command, waiters: usize, backlog: u64) -> bool {
+    let factor = if is_load(command) { 1 } else { PRIORITY_FACTOR };
+    waiters >= MAX_WAITERS * factor || backlog > MAX_APPLY_BACKLOG * factor as u64
+}
+
 /// Encodes or verifies the deltas of values of this size.
 fn run_sized<T>(bytes: u64, work: impl FnOnce() -> T) -> T {
     if bytes >= BLOCKING_DELTA_BYTES { run_blocking(work) } else { work() }
@@ -393,17 +399,9 @@ impl ProposerInner {
         if self.consensus.is_canary {
             return Err(Error::NotForLearner);
         }
-        let backlog_max = if matches!(
-            command,
-            proposal::Command::LeaseRevoke(_) | proposal::Command::LeaseExpire(_)
-        ) {
-            MAX_PRIORITY_APPLY_BACKLOG
-        } else {
-            MAX_APPLY_BACKLOG
-        };
         // While the disk hangs, requests time out but their entries stay queued.
         let stuck = self.engine.waiting_log_bytes() > self.admission.memory_bytes();
-        if stuck || self.waiters.len() >= MAX_WAITERS || self.consensus.backlog() > backlog_max {
+        if stuck || exceeds_limits(&command, self.waiters.len(), self.consensus.backlog()) {
             return Err(Error::TooManyRequests);
         }
         self.version_gate.check(&command)?;
@@ -619,3 +617,25 @@ impl ProposerInner {
 
 #[cfg(test)]
 mod model;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use proposal::Command::{Compact, LeaseCheckpoint, LeaseRevoke, Put};
+
+    /// A keep-alive may wait for a checkpoint entry, and a flood must not make its lease expire.
+    #[test]
+    fn writes_at_their_limits_leave_room_for_leases_and_compaction() {
+        for (waiters, backlog) in [(100_000, 0), (0, 5001)] {
+            assert!(exceeds_limits(&Put(Default::default()), waiters, backlog));
+            for command in [
+                LeaseCheckpoint(Default::default()),
+                LeaseRevoke(Default::default()),
+                Compact(Default::default()),
+            ] {
+                assert!(!exceeds_limits(&command, waiters, backlog), "{command:?}");
+                assert!(exceeds_limits(&command, 2 * waiters, 2 * backlog), "{command:?}");
+            }
+        }
+    }
+}
