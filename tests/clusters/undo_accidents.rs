@@ -2,8 +2,8 @@
 
 use crate::undo::{command, json_lines};
 use crate::undo_kubernetes::{
-    CLAIM, DEFINITION, DEPLOYMENT, ENCRYPTED, POD, REPLICA_SET, SECRET, Store, VOLUME, WIDGET,
-    assert_says,
+    CLAIM, DEFINITION, DEPLOYMENT, ENCRYPTED, POD, REPLICA_SET, SECRET, SHOP, Store, VOLUME,
+    WIDGET, assert_says,
 };
 use rusd_testkit::TEST_TIMEOUT;
 use rusd_testkit::process::{RunOutput, run};
@@ -117,6 +117,60 @@ async fn no_controller_returns_before_the_marks_are_cleared() {
     assert_eq!(store.get(ledger).await, intact);
     assert!(store.written_at(ledger).await < store.written_at(DEPLOYMENT).await);
     store.lists([]);
+}
+
+/// A controller owns the resource, so its deletion looks routine and belongs to no accident.
+#[tokio::test(flavor = "multi_thread")]
+async fn no_controller_returns_beside_a_mark_outside_any_accident() {
+    let store = Store::start().await;
+    let ledger = "example.com/widgets/shop/ledger";
+    store.create(ledger, "Widget", Some(WIDGET), json!({})).await;
+    store.set(ledger, "metadata.finalizers", json!(["example.com/destroy"])).await;
+    store.delete(&[DEPLOYMENT, REPLICA_SET]).await;
+    store.mark(ledger).await;
+    let [operator] = store.lists(["Deployment shop/web"]);
+    let save = "rusd undo --namespace=shop --object=widgets.example.com/ledger";
+    assert_says(&store.rusd(&operator), 1, &["shop/ledger is still Terminating", save]);
+    assert_eq!(store.get(DEPLOYMENT).await, Value::Null);
+    assert_says(&store.rusd(&format!("{save} --yes")), 0, &["1 object restored."]);
+    assert_says(&store.rusd(&operator), 0, &["2 objects restored."]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_volume_returns_with_a_policy_that_keeps_its_data() {
+    let store = Store::start().await;
+    for policy in ["Delete", "Recycle"] {
+        store.set(VOLUME, "spec.persistentVolumeReclaimPolicy", policy.into()).await;
+        store.delete(&[VOLUME]).await;
+        assert_says(&store.rusd("rusd undo --object=pv/disk --yes"), 0, &["policy becomes Retain"]);
+        assert_eq!(store.get(VOLUME).await["spec"]["persistentVolumeReclaimPolicy"], "Retain");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_claim_whose_volume_is_being_erased_is_no_success() {
+    let store = Store::start().await;
+    store.set(VOLUME, "spec.persistentVolumeReclaimPolicy", "Delete".into()).await;
+    store.delete(&[CLAIM]).await;
+    store.set(VOLUME, "status.phase", "Released".into()).await;
+    let ended = store.undo(&["--object=pvc/data", "--yes"]);
+    assert_says(&ended, 1, &["Needs a person", "Change the policy to Retain now"]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_job_that_completed_in_a_terminating_namespace_stays_complete() {
+    let store = Store::start().await;
+    let [done, failed] = ["jobs/shop/done", "jobs/shop/failed"];
+    let status = |outcome| json!({"conditions": [{"type": outcome, "status": "True"}]});
+    store.create(done, "Job", None, json!({})).await;
+    store.create(failed, "Job", None, json!({})).await;
+    store.mark(SHOP).await;
+    store.set(done, "status", status("Complete")).await;
+    store.set(failed, "status", status("Failed")).await;
+    store.delete_shop().await;
+    assert_says(&store.undo(&["--yes"]), 0, &["objects restored."]);
+    assert_eq!(store.get(done).await["status"], status("Complete"));
+    assert_eq!(store.get(failed).await["status"], Value::Null, "the accident has failed it");
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -2,7 +2,9 @@
 //! takes little memory whatever the size of its object.
 
 use crate::budget::{Budget, SMALL_BYTES};
-use crate::{Encoding, Key, encoding, has_finished, is_marked, items, metadata, string};
+use crate::{
+    Encoding, Key, encoding, has_condition, has_finished, is_marked, items, metadata, string,
+};
 use serde_json::Value;
 use std::hash::{DefaultHasher, Hash, Hasher};
 
@@ -41,6 +43,8 @@ pub struct Facts {
     /// Whether it is readable and has no status, which a controller could change on its way out.
     pub is_plain_data: bool,
     pub has_finished: bool,
+    /// Whether it is a Job that has succeeded, which no accident can have caused.
+    pub is_complete: bool,
     /// When `kubectl apply` or a server-side apply created it, in Unix milliseconds.
     pub applied_ms: Option<i64>,
     /// What its dependents call it, and what it calls its owners.
@@ -74,6 +78,8 @@ impl Facts {
             was_marked: is_marked(&object),
             is_plain_data: !object.is_null() && matches!(key.directory, "secrets" | "configmaps"),
             has_finished: has_finished(&object),
+            is_complete: key.directory == "jobs"
+                && has_condition(&object, &["Complete", "SuccessCriteriaMet"]),
             applied_ms: unix_ms(&metadata["creationTimestamp"]).filter(|_| is_applied),
             identities: Vec::from_iter(metadata["uid"].as_str().map(tag)),
             owners: owners.filter_map(Value::as_str).map(tag).take(MAX_TAGS).collect(),

@@ -68,7 +68,7 @@ impl History {
                 .filter(|other| self.removals[*other].returned.is_none_or(|at| at > *began))
                 .min();
             let mut intact_at = removal.intact_at;
-            if let Some(cause) = cause.filter(|_| !facts.is_plain_data) {
+            if let Some(cause) = cause.filter(|_| !facts.is_plain_data && !facts.is_complete) {
                 intact_at = intact_at.min(self.removals[cause].intact_at);
             }
             // A Job counts a deleted pod as a failure, and `kubectl delete all` begins with pods.
@@ -76,7 +76,7 @@ impl History {
                 for owner in &facts.owners {
                     killed_pods.entry(*owner).or_default().push(*began);
                 }
-            } else if facts.kind == "Job" {
+            } else if facts.kind == "Job" && !facts.is_complete {
                 let killed = facts.identities.iter().filter_map(|uid| killed_pods.get(uid));
                 let killed = killed.flatten().filter(|at| self.are_close(**at, *began));
                 intact_at = killed.fold(intact_at, |first, at| first.min(at - 1));

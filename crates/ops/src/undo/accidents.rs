@@ -20,7 +20,7 @@ pub async fn list(
     source_flags: &str,
     format: Format,
 ) -> Outcome {
-    let (history, _) = origin.history(prefix, None).await?;
+    let history = origin.history(prefix, None).await?;
     let reach = match origin {
         Origin::Cluster(cluster) => reach(cluster).await,
         Origin::Records(_) => Reach::Backup(retention),

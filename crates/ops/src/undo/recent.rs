@@ -65,7 +65,7 @@ pub async fn show(cluster: &Cluster, keys: &KeyRange) -> Outcome {
         );
     }
     // The user may not be allowed to read all objects.
-    let (history, _) = match etcd_prefix {
+    let history = match etcd_prefix {
         Some(prefix) => Origin::Cluster(cluster).history(&prefix, None).await.unwrap_or_default(),
         None => Default::default(),
     };

@@ -32,10 +32,9 @@ pub enum Origin<'a> {
 }
 
 impl Origin<'_> {
-    /// Returns the grouped removals around a revision or else the latest ones, and the last
-    /// revision that was read.
-    pub async fn history(self, prefix: &str, around: Option<i64>) -> Outcome<(History, i64)> {
-        let (mut history, newest) = match self {
+    /// Returns the grouped removals around a revision or else the latest ones.
+    pub async fn history(self, prefix: &str, around: Option<i64>) -> Outcome<History> {
+        let mut history = match self {
             Self::Cluster(cluster) => watch(cluster, prefix).await?,
             Self::Records(source) => scan(source, prefix, around)?,
         };
@@ -48,7 +47,7 @@ impl Origin<'_> {
         })
         .await?;
         history.group();
-        Ok((history, newest))
+        Ok(history)
     }
 
     /// Reads keys, each at its own revision. `visit` gets those that existed, with their position.
@@ -78,7 +77,7 @@ impl Origin<'_> {
     }
 }
 
-async fn watch(cluster: &Cluster, prefix: &str) -> Outcome<(History, i64)> {
+async fn watch(cluster: &Cluster, prefix: &str) -> Outcome<History> {
     let keys = KeyRange::prefixed(prefix.as_bytes());
     let newest = cluster.current_revision(&keys).await?;
     let times = target::clock(cluster).await;
@@ -97,7 +96,7 @@ async fn watch(cluster: &Cluster, prefix: &str) -> Outcome<(History, i64)> {
             }
         };
         match replay::read_with_timeout(cluster, request, newest, REPLAY_TIMEOUT, add).await {
-            ReplayEnd::Complete => return Ok((history, newest)),
+            ReplayEnd::Complete => return Ok(history),
             ReplayEnd::Compacted(revision) if revision > oldest => oldest = revision,
             ReplayEnd::Compacted(_) => return fail(FAILED, COMPACTED),
             ReplayEnd::Canceled(reason) => return fail(FAILED, reason),
@@ -108,7 +107,7 @@ async fn watch(cluster: &Cluster, prefix: &str) -> Outcome<(History, i64)> {
     }
 }
 
-fn scan(source: &dyn RecordSource, prefix: &str, around: Option<i64>) -> Outcome<(History, i64)> {
+fn scan(source: &dyn RecordSource, prefix: &str, around: Option<i64>) -> Outcome<History> {
     let anchor = around.unwrap_or(source.revision());
     let mut span = source.span(anchor).or_else(|error| fail(FAILED, error))?;
     if let Some((_, anchor_ms)) = span.times.iter().find(|(revision, _)| *revision >= anchor) {
@@ -123,7 +122,7 @@ fn scan(source: &dyn RecordSource, prefix: &str, around: Option<i64>) -> Outcome
     }
     let mut history = History::new(prefix, span.oldest, MAX_REMOVALS, span.times);
     source.changes(span.oldest, span.newest, &mut history).or_else(|error| fail(FAILED, error))?;
-    Ok((history, span.newest))
+    Ok(history)
 }
 
 impl RecordSink for History {

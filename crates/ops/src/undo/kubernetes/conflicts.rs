@@ -2,6 +2,7 @@
 //! definition, an encryption key, a volume, a node.
 
 use super::graph::Graph;
+use super::intent::{is_erased_on_release, names_its_node};
 use super::live;
 use super::object::{DEFINITIONS, Object, items, string};
 use super::request::Request;
@@ -128,10 +129,16 @@ impl Surroundings {
         self.volume_fate(claim).map(|(fate, _)| fate)
     }
 
-    /// The same, only if the claim can't get its volume back.
+    /// The same, only if the claim can't get its volume back, or Kubernetes is about to erase it.
     pub fn lost_volume(&self, claim: &Object) -> Option<String> {
         let (fate, is_lost) = self.volume_fate(claim)?;
-        is_lost.then(|| format!("it is Lost: {fate}"))
+        if is_lost {
+            return Some(format!("it is Lost: {fate}"));
+        }
+        let volume = self.get("persistentvolumes", &spec_field(claim, "volumeName"))?;
+        let is_released =
+            matches!(string(&volume.decode()["status"]["phase"]), "Released" | "Failed");
+        (is_released && is_erased_on_release(volume)).then_some(fate)
     }
 
     fn volume_fate(&self, claim: &Object) -> Option<(String, bool)> {
@@ -147,7 +154,7 @@ impl Surroundings {
         } else if is_taken {
             let namespace = string(&holder["namespace"]);
             format!("is now bound to the claim {namespace}/{}", string(&holder["name"]))
-        } else if matches!(policy, "Delete" | "Recycle") {
+        } else if volume.is_some_and(is_erased_on_release) {
             format!(
                 "was released, and its reclaim policy {policy} may erase it at any moment. Change \
                  the policy to Retain now"
@@ -160,7 +167,7 @@ impl Surroundings {
 
     /// Says so if the node of a pod is gone, and no controller will replace the pod.
     pub fn node_problem(&self, pod: &Object) -> Option<String> {
-        let is_pinned = pod.is(&["pods"]) && super::intent::names_its_node(&pod.decode());
+        let is_pinned = pod.is(&["pods"]) && names_its_node(&pod.decode());
         let name = (is_pinned && !pod.is_derived()).then(|| spec_field(pod, "nodeName"))?;
         (!name.is_empty() && self.get("minions", &name).is_none()).then(|| {
             format!(

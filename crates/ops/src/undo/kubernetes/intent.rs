@@ -44,6 +44,10 @@ const IRREVERSIBLE: &[&str] = &[
 /// The value with which a deleted object returns.
 pub fn fresh(object: &Object) -> Result<Vec<u8>, Error> {
     let old = &object.kv.value;
+    // Until its claim is back, Kubernetes takes a volume for released.
+    if is_erased_on_release(object) {
+        return replace(old, "/spec/persistentVolumeReclaimPolicy", Replacement::Text("Retain"));
+    }
     if !object.is(OBSERVED) || object.is_encrypted() {
         return Ok(old.clone());
     }
@@ -63,6 +67,12 @@ pub fn fresh(object: &Object) -> Result<Vec<u8>, Error> {
         }
     }
     Ok(value)
+}
+
+/// Whether it is a volume whose data Kubernetes erases once it has no claim.
+pub fn is_erased_on_release(object: &Object) -> bool {
+    let policy = || object.decode()["spec"]["persistentVolumeReclaimPolicy"].take();
+    object.is(&["persistentvolumes"]) && matches!(policy().as_str(), Some("Delete" | "Recycle"))
 }
 
 /// Whether a pod's author has chosen the node. The scheduler's choice has no manager.

@@ -44,41 +44,42 @@ pub async fn survivors(
     revision: i64,
 ) -> Outcome<HashSet<Vec<u8>>> {
     let mut survivors = HashSet::new();
-    visit_changed(cluster, prefix, revision, |kv| {
+    let has_changed = |_: &Key<'_>, kv: &KeyValue| kv.mod_revision > revision;
+    visit_all(cluster, prefix, has_changed, |kv| {
         survivors.extend((kv.create_revision <= revision && !may_be_marked(&kv)).then_some(kv.key));
     })
     .await?;
     Ok(survivors)
 }
 
-/// The keys of the marked objects that have changed since `revision`.
-pub async fn marked_since(cluster: &Cluster, prefix: &str, revision: i64) -> Outcome<Vec<Vec<u8>>> {
+/// The keys of the marked objects. Pods are not read: they are most of a store, and hold no data.
+pub async fn marked(cluster: &Cluster, prefix: &str) -> Outcome<Vec<Vec<u8>>> {
     let mut marked = Vec::new();
     let visit = |kv: KeyValue| marked.extend(is_marked(&kv.value).then_some(kv.key));
-    visit_changed(cluster, prefix, revision, visit).await?;
+    visit_all(cluster, prefix, |key, _| key.directory != "pods", visit).await?;
     Ok(marked)
 }
 
-/// Visits all objects. Only those that have changed since `revision` come with their value.
-async fn visit_changed(
+/// Visits all objects. Only those for which `needs_value` holds come with their value.
+async fn visit_all(
     cluster: &Cluster,
     prefix: &str,
-    revision: i64,
+    needs_value: impl Fn(&Key<'_>, &KeyValue) -> bool,
     mut visit: impl FnMut(KeyValue),
 ) -> Outcome {
     let keys = KeyRange::prefixed(prefix.as_bytes());
     let mut pages = Pages::new(cluster, &keys, 0);
-    let mut changed = Vec::new();
+    let mut wanted = Vec::new();
     while pages.peek().await?.is_some() {
-        let is_kept =
-            |kv: &KeyValue| Key::parse(prefix, &kv.key).is_some_and(|it| !it.is_transient());
-        match pages.take().filter(is_kept) {
-            Some(kv) if kv.mod_revision > revision => changed.push(kv.key),
-            Some(kv) => visit(kv),
+        let Some(kv) = pages.take() else { break };
+        let key = Key::parse(prefix, &kv.key).filter(|key| !key.is_transient());
+        match key.map(|key| needs_value(&key, &kv)) {
+            Some(true) => wanted.push(kv.key),
+            Some(false) => visit(kv),
             None => {}
         }
     }
-    for batch in changed.chunks(DEFAULT_MAX_TXN_OPS) {
+    for batch in wanted.chunks(DEFAULT_MAX_TXN_OPS) {
         let batch: Vec<&[u8]> = batch.iter().map(Vec::as_slice).collect();
         for kv in read_current(cluster, &batch).await?.into_iter().flatten() {
             visit(kv);

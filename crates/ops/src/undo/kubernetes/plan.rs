@@ -385,6 +385,9 @@ impl<'a> Plan<'a> {
             && !self.graph.scope.members.contains(self.volume_key(object).as_bytes())
         {
             self.decide(index, Action::Restore, reason);
+        } else if writes && is_gone && intent::is_erased_on_release(object) {
+            let reason = "its reclaim policy becomes Retain, so that Kubernetes does not erase it";
+            self.decide(index, Action::Restore, reason);
         } else if writes && let Some(reason) = self.surroundings.node_problem(object) {
             self.doomed.insert(index);
             self.decide(index, Action::Restore, reason);

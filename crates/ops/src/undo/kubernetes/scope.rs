@@ -29,7 +29,7 @@ pub struct Scope {
     pub states: BTreeMap<Arg, KeyValue>,
     /// The keys that controllers have deleted in their normal course.
     pub routine: HashSet<Arg>,
-    /// The keys that have the mark of any accident, each with the command that clears it.
+    /// The keys that have a deletion mark, each with the command that clears it.
     pub marked: BTreeMap<Arg, String>,
     pub notes: Vec<String>,
 }
@@ -45,12 +45,12 @@ impl Scope {
         let origin = past.origin(cluster)?;
         let mut scope = Self { root: root.unwrap_or_default().into(), ..Self::default() };
         let around = request.accidents.iter().copied().min().unwrap_or(past.revision);
-        let (history, newest) = match origin.history(&request.prefix, Some(around)).await {
+        let history = match origin.history(&request.prefix, Some(around)).await {
             // Damage later in a backup must not put an explicit, earlier state out of reach.
             Err(error) if past.has_records() && request.has_revision => {
                 let effect = "Objects that changed before their deletion return in an older state";
                 scope.notes.push(format!("The later history is unreadable: {error}.\n{effect}."));
-                (History::default(), past.revision)
+                History::default()
             }
             read => read?,
         };
@@ -100,8 +100,9 @@ impl Scope {
         scope.distrust_hidden_marks(request)?;
         let began = members.first().map_or(revision + 1, |removal| removal.began);
         scope.note_others(&history, &accidents, began, request);
-        if let Some(cluster) = cluster.filter(|_| past.has_records()) {
-            for key in live::marked_since(cluster, &request.prefix, newest).await? {
+        // The history lacks marks that are older or newer than it, and takes others for routine.
+        if let Some(cluster) = cluster {
+            for key in live::marked(cluster, &request.prefix).await? {
                 let command = Key::parse(&request.prefix, &key).map(|key| undo_command(&key));
                 scope.marked.entry(key).or_insert(command.unwrap_or_default());
             }
