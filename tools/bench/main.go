@@ -107,8 +107,8 @@ func parse(args []string) (options, error) {
 // makeCommand returns the command that repeats a published run. The page names an earlier rusd by its commit, not by its path.
 func (o options) makeCommand() string {
 	command := "make bench-publish"
-	for _, setting := range []string{"ONLY=" + o.only, fmt.Sprint("ROUNDS=", o.rounds), fmt.Sprint("SEED=", o.seed), fmt.Sprint("PODS=", o.pods)} {
-		if !slices.Contains([]string{"ONLY=", "ROUNDS=3", "SEED=1", "PODS=0"}, setting) {
+	for _, setting := range []string{"ONLY=" + o.only, fmt.Sprint("ROUNDS=", o.rounds), fmt.Sprint("SEED=", o.seed), fmt.Sprint("PODS=", o.pods), fmt.Sprint("KEYS=", o.keys)} {
+		if !slices.Contains([]string{"ONLY=", "ROUNDS=3", "SEED=1", "PODS=0", fmt.Sprint("KEYS=", manyKeys)}, setting) {
 			command += " " + setting
 		}
 	}

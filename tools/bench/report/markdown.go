@@ -101,7 +101,7 @@ func markdown(r *Results) (page, summary string, again []string) {
 			again = append(again, row.workload)
 		}
 		ratio, _ := Ratios(etcd, rusd)
-		loss := ratio.Median != 1 && ratio.Median < 1 == metric.Higher
+		loss := isLoss(ratio, metric)
 		if loss {
 			result += ", **loss**"
 		}
@@ -120,9 +120,22 @@ func markdown(r *Results) (page, summary string, again []string) {
 		}
 		rows += fmt.Sprintf("| %s (%s) | %s | %s | %s | %s | %s | `%s` | %d |\n", row.title, metric.Unit, w.load(), repeated(etcd), repeated(rusd),
 			result, repeatedRatio(etcd, w.Values("before", row.metric)), w.ID, len(rusd))
-		runs = append(runs, fmt.Sprintf("| %s | %s | %s | %s | %s | `%s` |\n", w.Rusd, w.Before, w.Etcd, w.Machine.Place(), w.Date, w.Command))
+		runs = append(runs, w.run())
 	}
-	return fmt.Sprintf(pageFormat, strings.Join(distinct(runs), ""), 100*SpreadMax, rows), summary, distinct(again)
+	scale, measured := scaleSection(r)
+	for _, w := range measured {
+		runs = append(runs, w.run())
+	}
+	return fmt.Sprintf(pageFormat, strings.Join(distinct(runs), ""), 100*SpreadMax, rows) + scale, summary, distinct(again)
+}
+
+func isLoss(ratio Ratio, metric Metric) bool {
+	return ratio.Median != 1 && ratio.Median < 1 == metric.Higher
+}
+
+// run returns the row that says what was measured, where and how.
+func (w *Workload) run() string {
+	return fmt.Sprintf("| %s | %s | %s | %s | %s | `%s` |\n", w.Rusd, w.Before, w.Etcd, w.Machine.Place(), w.Date, w.Command)
 }
 
 func repeated(values []float64) string {
@@ -146,7 +159,7 @@ func repeatedRatio(etcd, other []float64) string {
 // load describes the size and the rate of a workload, and names the servers that failed requests or closed connections.
 func (w *Workload) load() string {
 	var parts []string
-	for _, part := range [][2]string{{"pods", " pods"}, {"paced_rate", "/s"}} {
+	for _, part := range [][2]string{{"keys", " keys"}, {"pods", " pods"}, {"paced_rate", "/s"}} {
 		if values := w.Values("rusd", part[0]); len(values) > 0 {
 			parts = append(parts, fmt.Sprint(Count(int(min(Median(values), Median(w.Values("etcd", part[0])))+0.5)), part[1]))
 		}

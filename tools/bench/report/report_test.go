@@ -173,6 +173,21 @@ func TestOnlyRepeatedFiguresAndAllLossesArePublished(t *testing.T) {
 	}
 }
 
+func TestRowsAtScaleShowTheirRangesAndLosses(t *testing.T) {
+	type round = [2]float64
+	results := &Results{Workloads: map[string]*Workload{}}
+	if page, _, _ := markdown(results); strings.Contains(page, "## Overload") {
+		t.Error("a section without results")
+	}
+	results.Merge([]*Workload{measured("large-start", "time_s", round{1, 2}, round{1, 4}), measured("keys-get", "read_b", round{1, 50}, round{1, 50})})
+	page, summary, _ := markdown(results)
+	for _, row := range []string{"| 1.00 | 2.00-4.00 | 3.00x (2.00-4.00), **loss** | - | `large-start` |", "| - | 50.0 | - | - | `keys-get` |"} {
+		if !strings.Contains(page, row) || strings.Contains(summary, "loss") {
+			t.Errorf("no %q in\n%s", row, page)
+		}
+	}
+}
+
 func TestDocumentsMatchTheResults(t *testing.T) {
 	const dir = "../../../docs"
 	results, err := Load(filepath.Join(dir, resultsFile))
