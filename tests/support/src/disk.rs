@@ -103,6 +103,11 @@ impl Disk {
     /// Mounts the disk again after a cut.
     pub fn repower(&mut self) {
         self.unmount().expect("it is not in use");
+        // Another process's mount namespace can keep the dead file system alive, and a mount of the
+        // same file would get it back.
+        let copy = self.image.with_extension("copy");
+        run("cp --sparse=always", &[&self.image, &copy]).expect("there is room");
+        std::fs::rename(&copy, &self.image).expect("it was just written");
         self.mount().expect("it was mounted before");
     }
 
