@@ -13,6 +13,7 @@ var scaleRows = []publishedRow{
 	{"overload-1m-large-slow", "recovery_s", "a small put afterwards", false},
 	{"overload-3m-small-fast", "rate", "acknowledged puts of 256 B under overload, 3 members", false},
 	{"overload-3m-small-fast", "plain_rate", "their peak rate without overload", false},
+	{"overload-3m-small-fast", "offered", "load that the client could offer / that peak", false},
 	{"overload-3m-small-fast", "recovery_s", "a small put afterwards", false},
 	{"saturated-leader", "cpu_ms", "leader's CPU per 1,000 puts of 1 KiB, 1,000 in flight", false},
 	{"keys-get", "read_b", "file reads of an uncached get of 256 B", false},
@@ -52,7 +53,7 @@ func scaleSection(r *Results) (section string, measured []*Workload) {
 			etcd = nil
 		}
 		result := "-"
-		if ratio, ok := Ratios(etcd, rusd); ok {
+		if ratio, ok := Ratios(etcd, rusd); ok && row.metric != "offered" { // that describes the client
 			if result = ratio.String(); isLoss(ratio, metric) {
 				result += ", **loss**"
 			}
