@@ -287,8 +287,12 @@ impl Proposer {
             (Vec::with_capacity(batch.len()), Vec::with_capacity(batch.len()));
         let mut uncached = Vec::new();
         let mut received = Vec::with_capacity(batch.len());
+        let backlog = inner.consensus.backlog();
         for pb::ForwardedProposal { sequence, proposal, .. } in batch {
             match EncodedProposal::received(proposal, EntryPayloadKind::Command) {
+                Ok((_, Proposal { command: Some(it), .. })) if exceeds_limits(&it, 0, backlog) => {
+                    refused.push(refuse(sequence, pb::Refusal::TooManyRequests));
+                }
                 Ok((encoded, Proposal { command: Some(proposal::Command::DeltaTxn(txn)), .. })) => {
                     uncached.extend(inner.version_gate.state.store().uncached_bases(txn.bases()));
                     received.push((sequence, encoded, Some(txn)));
@@ -312,9 +316,7 @@ impl Proposer {
         if accepted.is_empty() {
             return refused;
         }
-        let results = if inner.consensus.backlog() > MAX_APPLY_BACKLOG {
-            Err(pb::Refusal::TooManyRequests)
-        } else if !inner.is_leader() {
+        let results = if !inner.is_leader() {
             Err(pb::Refusal::NotLeader)
         } else {
             inner
@@ -365,8 +367,8 @@ async fn load_prev_values(response: Response) -> Result<Response, Error> {
 /// Whether a command waits for admission. The others free resources or administer the cluster, so
 /// they must get through an overload.
 fn is_load(command: &proposal::Command) -> bool {
-    use proposal::Command::{DeleteRange, LeaseGrant, Put, Txn};
-    matches!(command, Put(_) | DeleteRange(_) | Txn(_) | LeaseGrant(_))
+    use proposal::Command::{DeleteRange, DeltaTxn, LeaseGrant, Put, Txn};
+    matches!(command, Put(_) | DeleteRange(_) | Txn(_) | DeltaTxn(_) | LeaseGrant(_))
 }
 
 /// Whether a command is refused while so many requests wait, and so many entries are unapplied.
@@ -621,13 +623,14 @@ mod model;
 #[cfg(test)]
 mod tests {
     use super::*;
-    use proposal::Command::{Compact, LeaseCheckpoint, LeaseRevoke, Put};
+    use proposal::Command::{Compact, DeltaTxn, LeaseCheckpoint, LeaseRevoke, Put};
 
     /// A keep-alive may wait for a checkpoint entry, and a flood must not make its lease expire.
     #[test]
     fn writes_at_their_limits_leave_room_for_leases_and_compaction() {
         for (waiters, backlog) in [(100_000, 0), (0, 5001)] {
             assert!(exceeds_limits(&Put(Default::default()), waiters, backlog));
+            assert!(exceeds_limits(&DeltaTxn(Default::default()), waiters, backlog));
             for command in [
                 LeaseCheckpoint(Default::default()),
                 LeaseRevoke(Default::default()),
