@@ -77,7 +77,8 @@ struct Writer {
 impl Writer {
     fn write(&mut self, items: &[Item]) {
         let gap_line = |count: u64| {
-            format!("{{\"time\":\"{:.6}\",\"gap\":{count}}}\n", jiff::Timestamp::now()).into_bytes()
+            let time = chrono::Utc::now().to_rfc3339_opts(chrono::SecondsFormat::Micros, true);
+            format!("{{\"time\":\"{time}\",\"gap\":{count}}}\n").into_bytes()
         };
         let mut text = if self.gap > 0 { gap_line(self.gap) } else { Vec::new() };
         let mut records = 0;

@@ -157,7 +157,7 @@ struct Facts {
 
 #[derive(Serialize)]
 struct Record<'a> {
-    time: std::fmt::Arguments<'a>,
+    time: &'a str,
     member: &'a str,
     #[serde(skip_serializing_if = "str::is_empty")]
     user: &'a str,
@@ -260,9 +260,9 @@ impl AuditedCall {
             }
             Some(_) => "failed",
         };
-        let time = jiff::Timestamp::now();
+        let time = chrono::Utc::now().to_rfc3339_opts(chrono::SecondsFormat::Micros, true);
         let record = Record {
-            time: format_args!("{time:.6}"),
+            time: &time,
             member: &self.log.member,
             user: &facts.user,
             certificate: self.remote.certificate.as_ref().map(|it| shortened(&it.common_name)),

@@ -166,7 +166,7 @@ pub async fn sample(server: &Server) {
     // A read before the first election would be logged as slow.
     let _ = server.consensus.watch_leader().wait_for(|leader| *leader != 0).await;
     let times = &server.revision_times;
-    let now_millis = || jiff::Timestamp::now().as_millisecond();
+    let now_millis = || chrono::Utc::now().timestamp_millis();
     let open = || {
         let mut file = TimesFile {
             path: server.engine.directory().join(FILE_NAME),
