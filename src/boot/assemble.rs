@@ -378,7 +378,7 @@ pub async fn start_consensus(
         log_store.vote_cell(),
         client_runtime.clone(),
     );
-    let presence = Liveness::new(links.clone());
+    let liveness = Liveness::new(links.clone());
     let log = log_store.clone();
     let mut verdict = None;
     if config.canary {
@@ -401,7 +401,7 @@ pub async fn start_consensus(
     )
     .await?;
     let requests = Arc::new(RequestMetrics::new(engine.measures(), config.warning_apply_duration));
-    let readers = VersionGate { state: state.clone(), presence: presence.clone() };
+    let readers = VersionGate { state: state.clone(), presence: liveness.clone() };
     let (propose, forwarding) = Proposer::new(
         &config,
         consensus.clone(),
@@ -423,7 +423,7 @@ pub async fn start_consensus(
         consensus.clone(),
         propose.clone(),
         waiters.clone(),
-        presence,
+        liveness,
         leases.clone(),
     );
     let server = Arc::new(Server {

@@ -26,12 +26,12 @@ const INITIAL_POLL_INTERVAL: Duration = Duration::from_millis(20);
 const POLL_INTERVAL: Duration = Duration::from_secs(4);
 
 /// Updates the version while this member is the leader. Never returns.
-pub async fn decide(server: &Server, presence: &Liveness) {
+pub async fn decide(server: &Server, liveness: &Liveness) {
     loop {
         server.consensus.wait_until_leader().await;
         let now = server.state.cluster_version();
         if let Some(version) =
-            next(&now, current_target(&server.state), &versions(server, presence))
+            next(&now, current_target(&server.state), &versions(server, liveness))
         {
             let command =
                 proposal::Command::SetClusterVersion(command::SetClusterVersion { version });
@@ -50,14 +50,14 @@ pub async fn decide(server: &Server, presence: &Liveness) {
 
 /// Checks every `--downgrade-check-time` whether a downgrade is complete, and ends it. Returns only
 /// if that interval is zero.
-pub async fn finish_downgrades(server: &Server, presence: &Liveness) {
+pub async fn finish_downgrades(server: &Server, liveness: &Liveness) {
     let interval = server.config.downgrade_check_time;
     while !interval.is_zero() {
         tokio::time::sleep(interval).await;
         server.consensus.wait_until_leader().await;
         let target = current_target(&server.state);
         let Some((major, minor)) = target else { continue };
-        if versions(server, presence).into_iter().all(|version| version == target) {
+        if versions(server, liveness).into_iter().all(|version| version == target) {
             tracing::info!(
                 cluster_version = format!("{major}.{minor}.0"),
                 "the cluster has been downgraded"
@@ -111,13 +111,13 @@ pub async fn log_changes(server: &Server) {
 }
 
 /// Returns the versions of all members, unordered; `None` for an unreachable member.
-fn versions(server: &Server, presence: &Liveness) -> Vec<Option<MajorMinor>> {
+fn versions(server: &Server, liveness: &Liveness) -> Vec<Option<MajorMinor>> {
     let own = major_minor(ETCD_VERSION);
     let of = |id| {
         if id == server.identity.member_id {
             own
         } else {
-            presence.seen(id).map(|seen| seen.etcd_version)
+            liveness.seen(id).map(|seen| seen.etcd_version)
         }
     };
     server.state.members().into_iter().map(|member| of(member.id)).collect()

@@ -16,11 +16,11 @@ const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Runs until consensus stops.
 pub async fn run(server: &Server) {
-    let presence = server.members.presence();
-    let gate = VersionGate { state: server.state.clone(), presence: presence.clone() };
+    let liveness = server.members.presence();
+    let gate = VersionGate { state: server.state.clone(), presence: liveness.clone() };
     let entries = server.state.delta_entries();
     let mut members = server.state.members_changed();
-    let mut reachable = presence.watch();
+    let mut reachable = liveness.watch();
     let mut has_logged = false;
     loop {
         if entries.last().is_some() && !std::mem::replace(&mut has_logged, true) {

@@ -33,9 +33,9 @@ const PROBE_DELAYS: [Duration; 4] = [
 ];
 
 /// Monitors the peers' append streams and pings until the member stops.
-pub async fn watch(consensus: Arc<Consensus>, presence: Arc<Liveness>) {
+pub async fn watch(consensus: Arc<Consensus>, liveness: Arc<Liveness>) {
     let mut ended = consensus.links().appends_ended.subscribe();
-    let mut seen = presence.watch();
+    let mut seen = liveness.watch();
     let stop = consensus.stopping().clone();
     let work = async {
         let mut unclear_until: Option<Instant> = None;
@@ -49,8 +49,8 @@ pub async fn watch(consensus: Arc<Consensus>, presence: Arc<Liveness>) {
             if woken.is_err() {
                 return;
             }
-            fail_over(&consensus, &presence).await;
-            let is_unclear = presence.gone(consensus.believed_leader()).is_some();
+            fail_over(&consensus, &liveness).await;
+            let is_unclear = liveness.gone(consensus.believed_leader()).is_some();
             let until =
                 unclear_until.unwrap_or_else(|| Instant::now() + consensus.timeouts().election);
             // After that the election timer applies, as when connections are not refused.
@@ -61,9 +61,9 @@ pub async fn watch(consensus: Arc<Consensus>, presence: Arc<Liveness>) {
 }
 
 /// Replaces the leader if it is dead.
-async fn fail_over(consensus: &Consensus, presence: &Liveness) {
+async fn fail_over(consensus: &Consensus, liveness: &Liveness) {
     let dead = consensus.believed_leader();
-    if dead == 0 || dead == consensus.member_id() || !confirm_dead(consensus, presence, dead).await
+    if dead == 0 || dead == consensus.member_id() || !confirm_dead(consensus, liveness, dead).await
     {
         return;
     }
@@ -85,7 +85,7 @@ async fn fail_over(consensus: &Consensus, presence: &Liveness) {
     let count = u32::try_from(voters.len()).unwrap_or(u32::MAX);
     let work = async {
         tokio::time::sleep(CAMPAIGN_TURN * u32::try_from(turn).unwrap_or(u32::MAX)).await;
-        while take_turn(consensus, presence, dead, term).await {
+        while take_turn(consensus, liveness, dead, term).await {
             // openraft responds only once this member's vote is durable, however slow the disk.
             let Some(voted) = consensus.read_state(|state| state.vote_ref().leader_id.term).await
             else {
@@ -109,10 +109,10 @@ async fn fail_over(consensus: &Consensus, presence: &Liveness) {
 }
 
 /// Makes a few pre-vote attempts. Returns false once the leader is not certainly dead.
-async fn take_turn(consensus: &Consensus, presence: &Liveness, dead: u64, term: u64) -> bool {
+async fn take_turn(consensus: &Consensus, liveness: &Liveness, dead: u64, term: u64) -> bool {
     for delay in PRE_VOTE_DELAYS {
         tokio::time::sleep(delay).await;
-        if probe(consensus, presence, dead).await != ProbeResult::Dead {
+        if probe(consensus, liveness, dead).await != ProbeResult::Dead {
             return false;
         }
         // After granting a vote or pre-vote, give that candidate time to win.
@@ -125,13 +125,13 @@ async fn take_turn(consensus: &Consensus, presence: &Liveness, dead: u64, term: 
     true
 }
 
-async fn confirm_dead(consensus: &Consensus, presence: &Liveness, id: u64) -> bool {
+async fn confirm_dead(consensus: &Consensus, liveness: &Liveness, id: u64) -> bool {
     for delay in PROBE_DELAYS {
         tokio::time::sleep(delay).await;
         if consensus.believed_leader() != id {
             return false;
         }
-        match probe(consensus, presence, id).await {
+        match probe(consensus, liveness, id).await {
             ProbeResult::Alive => return false,
             ProbeResult::Dead => return true,
             ProbeResult::Unclear => {}
@@ -151,8 +151,8 @@ enum ProbeResult {
 /// Pings the member on the existing connection, which settles almost every case. A timeout is
 /// inconclusive: the kernel of a dead process refuses immediately. So does a firewall, but then the
 /// connections that the member has dialed stay open.
-async fn probe(consensus: &Consensus, presence: &Liveness, id: u64) -> ProbeResult {
-    match tokio::time::timeout(CAMPAIGN_TURN / 2, presence.responds(id)).await {
+async fn probe(consensus: &Consensus, liveness: &Liveness, id: u64) -> ProbeResult {
+    match tokio::time::timeout(CAMPAIGN_TURN / 2, liveness.responds(id)).await {
         Ok(true) => ProbeResult::Alive,
         Ok(false)
             if !consensus.links().has_stream_from(id)

@@ -28,7 +28,7 @@ const TRANSFER_RETRY_INTERVAL: Duration = Duration::from_millis(250);
 pub struct LeaderTransfer {
     consensus: Arc<Consensus>,
     state: Arc<State>,
-    presence: Arc<Liveness>,
+    liveness: Arc<Liveness>,
     leases: Arc<Leases>,
 }
 
@@ -37,10 +37,10 @@ impl LeaderTransfer {
     pub fn new(
         consensus: Arc<Consensus>,
         state: Arc<State>,
-        presence: Arc<Liveness>,
+        liveness: Arc<Liveness>,
         leases: Arc<Leases>,
     ) -> Self {
-        Self { consensus, state, presence, leases }
+        Self { consensus, state, liveness, leases }
     }
 
     /// Transfers leadership to `target`. As in etcd, the target has up to `timeout` to become
@@ -65,7 +65,7 @@ impl LeaderTransfer {
             return Err(Error::NotLeader);
         }
         let deadline = Instant::now() + timeout;
-        while !self.is_ready(target) || !self.presence.responds(target).await {
+        while !self.is_ready(target) || !self.liveness.responds(target).await {
             if Instant::now() >= deadline
                 || self.consensus.believed_leader() != self.consensus.member_id()
             {
@@ -78,7 +78,7 @@ impl LeaderTransfer {
             .transfer_leader(
                 target,
                 deadline.saturating_duration_since(Instant::now()) + election,
-                || self.presence.seen(target).is_some(),
+                || self.liveness.seen(target).is_some(),
             )
             .await
     }
@@ -124,11 +124,11 @@ impl LeaderTransfer {
             .voters()
             .into_iter()
             .filter(|id| *id != me)
-            .filter_map(|id| Some((id, self.presence.seen(id)?)));
+            .filter_map(|id| Some((id, self.liveness.seen(id)?)));
         let pings = seen.map(|(id, seen)| async move {
             (
                 id,
-                tokio::time::timeout(PING_SLACK + seen.round_trip * 2, self.presence.responds(id))
+                tokio::time::timeout(PING_SLACK + seen.round_trip * 2, self.liveness.responds(id))
                     .await,
             )
         });
@@ -162,7 +162,7 @@ impl LeaderTransfer {
             self.state.members().into_iter().filter(|record| record.id != me && !record.is_learner);
         let mut ready: Vec<_> = voters
             .filter_map(|record| {
-                let (seen, behind) = (self.presence.seen(record.id)?, lag(&progress, record.id)?);
+                let (seen, behind) = (self.liveness.seen(record.id)?, lag(&progress, record.id)?);
                 Some((seen.disk_is_slow || seen.disk_hangs, behind, seen.since, record.id))
             })
             .collect();
@@ -173,12 +173,12 @@ impl LeaderTransfer {
     /// Returns the best successor, if its disk is healthy.
     pub fn healthy_successor(&self) -> Option<u64> {
         let best = *self.successors().first()?;
-        self.presence.seen(best).filter(|seen| !seen.disk_is_slow).map(|_| best)
+        self.liveness.seen(best).filter(|seen| !seen.disk_is_slow).map(|_| best)
     }
 
     fn is_ready(&self, target: u64) -> bool {
         let Some(progress) = self.consensus.progress() else { return false };
-        self.presence.seen(target).is_some() && lag(&progress, target).is_some()
+        self.liveness.seen(target).is_some() && lag(&progress, target).is_some()
     }
 }
 

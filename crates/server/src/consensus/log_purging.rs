@@ -35,8 +35,8 @@ pub fn retention_bytes(state: &State, engine: &Engine) -> u64 {
 }
 
 /// Whether a member has become unreachable so recently that it is probably restarting.
-pub fn is_any_member_absent(state: &State, presence: &Liveness) -> bool {
-    let mut gone = state.members().into_iter().filter_map(|member| presence.gone(member.id));
+pub fn is_any_member_absent(state: &State, liveness: &Liveness) -> bool {
+    let mut gone = state.members().into_iter().filter_map(|member| liveness.gone(member.id));
     gone.any(|gone| gone.since.elapsed() < ABSENCE_TIMEOUT)
 }
 
@@ -64,7 +64,7 @@ pub struct LogPurger {
     /// Provides the member list.
     state: Arc<State>,
     /// Reports which members are reachable.
-    presence: Arc<Liveness>,
+    liveness: Arc<Liveness>,
     /// Reports the log size and free disk space.
     engine: Engine,
     /// The value of `--snapshot-count`.
@@ -81,7 +81,7 @@ impl LogPurger {
         Self {
             consensus: server.consensus.clone(),
             state: server.state.clone(),
-            presence: server.members.presence().clone(),
+            liveness: server.members.presence().clone(),
             engine: server.engine.clone(),
             count: server.config.snapshot_count,
             catchup: server.config.snapshot_catchup_entries,
@@ -149,7 +149,7 @@ impl LogPurger {
     /// Whether a member has recently become unreachable, and could still catch up from the log.
     fn awaits_absent_member(&self) -> bool {
         self.retains_for_absent
-            && is_any_member_absent(&self.state, &self.presence)
+            && is_any_member_absent(&self.state, &self.liveness)
             && self.engine.log_bytes() < self.engine.state_bytes().max(MIN_ABSENCE_BYTES)
             && self.may_keep_log()
     }
@@ -160,14 +160,14 @@ impl LogPurger {
         !self.engine.is_purging()
             && self.engine.log_bytes() > retention_bytes(&self.state, &self.engine)
             && self.engine.log_bounds().1.map_or(0, |floor| floor.index + 1) < covered
-            && !self.consensus.is_any_member_behind(&self.state, &self.presence, covered)
+            && !self.consensus.is_any_member_behind(&self.state, &self.liveness, covered)
     }
 
     /// Whether a reachable member lacks entries that a snapshot would purge.
     fn is_needed(&self, applied: u64) -> bool {
         self.consensus.is_any_member_behind(
             &self.state,
-            &self.presence,
+            &self.liveness,
             applied.saturating_sub(self.catchup),
         )
     }
@@ -191,7 +191,7 @@ impl LogPurger {
 impl Consensus {
     /// Whether a reachable member lacks entries up to `index`, or will after its snapshot transfer.
     /// A member with no known match index lacks all entries, wherever the log starts.
-    pub fn is_any_member_behind(&self, state: &State, presence: &Liveness, index: u64) -> bool {
+    pub fn is_any_member_behind(&self, state: &State, liveness: &Liveness, index: u64) -> bool {
         if self.links().snapshots_in_flight.load(Ordering::Relaxed) > 0 {
             return true;
         }
@@ -199,7 +199,7 @@ impl Consensus {
         let others = state
             .members()
             .into_iter()
-            .filter(|member| member.id != self.member_id() && presence.seen(member.id).is_some());
+            .filter(|member| member.id != self.member_id() && liveness.seen(member.id).is_some());
         others
             .into_iter()
             .any(|member| progress.matched.get(&member.id).copied().unwrap_or(0) < index)

@@ -209,8 +209,8 @@ impl Consensus {
 
     /// Resets openraft's replication backoff whenever a member connects or reconnects. Runs until
     /// consensus stops.
-    pub async fn reset_backoff_on_reconnect(self: Arc<Self>, presence: Arc<Liveness>) {
-        let mut changed = presence.watch();
+    pub async fn reset_backoff_on_reconnect(self: Arc<Self>, liveness: Arc<Liveness>) {
+        let mut changed = liveness.watch();
         while let Some(Ok(())) = self.stopping().run_until_cancelled(changed.changed()).await {
             // Fails only if consensus has stopped, which is handled elsewhere.
             let _ = self.raft().trigger().reset_backoff([]).await;

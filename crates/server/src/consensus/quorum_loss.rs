@@ -46,10 +46,10 @@ impl VoterReachability {
 
 /// This member's current view of which voters are reachable.
 fn reachability(server: &Server) -> VoterReachability {
-    let (consensus, presence) = (&server.consensus, server.members.presence());
+    let (consensus, liveness) = (&server.consensus, server.members.presence());
     let silent = consensus.unresponsive_voters();
     VoterReachability::of(&consensus.voters(), consensus.member_id(), |id| {
-        presence.seen(id).is_some() && !silent.contains(&id)
+        liveness.seen(id).is_some() && !silent.contains(&id)
     })
 }
 
@@ -117,10 +117,10 @@ fn log_loss(server: &Server, reach: &VoterReachability) {
             "{reachable} of {voters} voters reachable again; waiting for a leader election"
         );
     }
-    let (presence, table) = (server.members.presence(), &server.consensus.links().table);
+    let (liveness, table) = (server.members.presence(), &server.consensus.links().table);
     let missing = reach.missing.iter().map(|id| {
         let (name, urls) = (peer_diagnosis::name(server, *id), table.to_dial(*id).join(" and "));
-        match presence.gone(*id) {
+        match liveness.gone(*id) {
             Some(gone) => format!(
                 "{name} at {urls} for {}: {}",
                 format_duration(gone.since.elapsed()),

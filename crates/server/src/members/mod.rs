@@ -50,7 +50,7 @@ pub struct Members {
     consensus: Arc<Consensus>,
     propose: Proposer,
     waiters: Arc<Waiters>,
-    presence: Arc<Liveness>,
+    liveness: Arc<Liveness>,
     leader_transfer: LeaderTransfer,
     me: u64,
     strict: bool,
@@ -99,18 +99,18 @@ impl Members {
         consensus: Arc<Consensus>,
         propose: Proposer,
         waiters: Arc<Waiters>,
-        presence: Arc<Liveness>,
+        liveness: Arc<Liveness>,
         leases: Arc<Leases>,
     ) -> Arc<Self> {
         let leader_transfer =
-            LeaderTransfer::new(consensus.clone(), state.clone(), presence.clone(), leases);
+            LeaderTransfer::new(consensus.clone(), state.clone(), liveness.clone(), leases);
         Arc::new(Self {
             me: consensus.member_id(),
             state,
             consensus,
             propose,
             waiters,
-            presence,
+            liveness,
             leader_transfer,
             strict: config.strict_reconfig_check,
             learners_max: config.max_learners,
@@ -187,7 +187,7 @@ impl Members {
 
     /// Reports which members are reachable.
     pub fn presence(&self) -> &Arc<Liveness> {
-        &self.presence
+        &self.liveness
     }
 
     fn check_strict(
@@ -211,7 +211,7 @@ impl Members {
         if id == self.me {
             Some(Duration::MAX)
         } else {
-            self.presence.seen(id).map(|seen| seen.since.elapsed())
+            self.liveness.seen(id).map(|seen| seen.since.elapsed())
         }
     }
 

@@ -29,7 +29,7 @@ impl Members {
 
     /// Pings a member now; the periodic pings may not have noticed a recent exit.
     pub(super) async fn is_alive(&self, id: u64) -> bool {
-        self.presence.responds(id).await
+        self.liveness.responds(id).await
     }
 }
 
