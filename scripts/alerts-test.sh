@@ -147,7 +147,9 @@ check "the page of metrics is well formed" ours_are_well_named
 tools/bin/benchmark put --endpoints="$(url 1),$(url 2),$(url 3)" --conns=3 --clients=6 --rate=100 --total=1000000 --val-size=256 >"$dir/load.log" 2>&1 &
 load=$!
 scrape load 1 2 3
-if busy; then echo "  skipped: this machine has so much else to do that members are slow, and alerts say so rightly"; else
+if busy; then
+    echo "  skipped: alerts under load, because this machine is overloaded" | tee -a "${RUSD_SKIPPED:-/dev/null}"
+else
     check "under load there is no alert" fires load
 fi
 kill "$load"; wait "$load" 2>/dev/null; load=""
@@ -250,7 +252,7 @@ if [ "$server" = rusd ]; then
         scrape disk 5
         check "all is told" fires disk etcdHighNumberOfFailedGRPCRequests rusdAlarm rusdDiskNearlyFull
     else
-        echo "  skipped: only root can mount a small disk: $(cat "$dir/mount.log")"
+        echo "  skipped: only root can mount a small disk: $(cat "$dir/mount.log")" | tee -a "${RUSD_SKIPPED:-/dev/null}"
     fi
 fi
 

@@ -74,6 +74,7 @@ for suite in $suites; do
     (mkdir -p "$root/list/tests/$suite" && cd "$root/list/tests/$suite" && "$OLDPWD/tools/bin/$suite-tests" -test.list "$pattern") |
         sed -n "s/^Test/$suite &/p"
 done >"$root/chosen"
+[ -s "$root/chosen" ] || { echo "$0: no test matches '$pattern'" >&2; exit 1; }
 # These give a watch 150 ms while saturating all cores, so they run alone.
 timed=' TestWatchDelay'
 at_a_time() { xargs -r -P "$1" -n 2 bash -c 'one "$@"' one; }

@@ -3,7 +3,7 @@
 #
 # fuzz-parsers.sh SECONDS [WORD]     each fuzz test whose name has WORD, for that long
 #
-# With TOTAL_SECONDS, the tests share that time instead.
+# With TOTAL_SECONDS, the tests share that time instead. With 0 seconds they are only built.
 #
 # target/fuzz/TEST keeps the log, a failing input, and the corpus, from which the next run continues.
 # `cargo fuzz` would need the private parsers exported, and a second build of all dependencies.
@@ -37,9 +37,10 @@ fuzz() {
 export -f fuzz
 
 programs=$(RUSTC_WORKSPACE_WRAPPER=$PWD/scripts/fuzz-parsers.sh "${CARGO:-cargo}" test --no-run --lib \
-    -p rusd-backup -p rusd-migration -p rusd-canary -p rusd-frontend -p rusd-kube -p rusd-server -p rusd-transport --features rusd-testkit/libfuzzer \
+    -p rusd-migration -p rusd-canary -p rusd-frontend -p rusd-kube -p rusd-server -p rusd-transport --features rusd-testkit/libfuzzer \
     --message-format=json-render-diagnostics |
     sed -n 's/.*"executable":"\([^"]*\)".*/\1/p')
+[ "$FUZZ_SECONDS" != 0 ] || exit 0
 tests=()
 while read -r program; do
     while read -r name _; do

@@ -1,6 +1,7 @@
 #!/usr/bin/env bash
 # Builds and runs tests/outside-crate as a user would: with a git dependency on HEAD, and without
 # our lock file, profiles or .cargo/config.toml. Uncommitted changes are not tested.
+# --build only builds it.
 set -euo pipefail
 root="$(cd "$(dirname "$0")/.." && pwd)"
 target="${CARGO_TARGET_DIR:-$root/target}"
@@ -39,4 +40,4 @@ if grep jemalloc <<<"$dependencies"; then
     exit 1
 fi
 cargo build --target-dir "$target/outside-crate"
-timeout 300 "$target/outside-crate/debug/outside"
+[ "${1:-}" = --build ] || timeout 300 "$target/outside-crate/debug/outside"

@@ -19,7 +19,7 @@ set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
 archs=("$@")
 [ $# -gt 0 ] || archs=(amd64 arm64)
-# This catches size regressions: 15 % above the 35.6 MB of amd64.
+# This catches size regressions: 8 % above the 37.9 MB of amd64.
 bytes_max=40900000
 if [ "${1:-}" = --check-size ]; then
     bytes=$(stat -c %s target/package/amd64/rusd)

@@ -435,6 +435,6 @@ for name in "$@"; do
     echo "  passed in $((SECONDS - begin)) s"
 done
 if [ ${#skipped[@]} -gt 0 ]; then
-    printf 'skipped: %s\n' "${skipped[@]}"
+    printf 'skipped: %s\n' "${skipped[@]}" | tee -a "${RUSD_SKIPPED:-/dev/null}"
     [ "${CI:-}" != true ]
 fi

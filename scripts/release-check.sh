@@ -8,7 +8,7 @@
 # first, and the randomized ones share the rest; MINUTES gives each of those a length instead.
 #
 # Logs and results go to target/release-check/. A second run on the same clean commit repeats only
-# the suites that have not passed; AGAIN=1 repeats all.
+# the suites that have not passed, or ran for less than MINUTES or another ARCH; AGAIN=1 repeats all.
 set -uo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.." || exit
 
@@ -32,17 +32,20 @@ declare -A arguments=(
     [crash-sweep]="crash-sweep PART=$((RANDOM % 20 + 1))/20"
     [model]="model"
     [alerts]="alerts"
-    [packages]="package package-test"
+    [packages]="package package-test${ARCH:+ ARCH=$ARCH}"
     [envelope]="envelope ONLY=*"
 )
-# What is built before a suite's time counts.
+# What is built before a suite's time counts. The default is the test binaries.
 declare -A builds=(
     [etcd-tests]="make build && tools/build.sh etcd etcdctl etcdutl former-etcd e2e-tests common-tests"
+    [outside-crate]="scripts/outside-crate.sh --build"
     [k8s]="make build && tools/build.sh kube-apiserver kube-controller-manager kubectl k8swalk"
     [upgrade]="make releases && cargo test --workspace --no-run"
-    [sim]="make build"
+    [mixed]="tools/build.sh etcdctl etcdutl bbolt etcd former-etcd oldest-etcd && cargo test --workspace --no-run"
+    [sim]="make build && cargo test --workspace --no-run"
+    [fuzz-parsers]="make fuzz-parsers MINUTES=0"
     [crash-sweep]="cargo test --release -p rusd-storage --test crash_sweep --no-run"
-    [alerts]="make build && tools/build.sh promtool"
+    [alerts]="make build && tools/build.sh promtool benchmark"
     [packages]="scripts/package-build.sh ${ARCH:-}"
     [envelope]="make build"
 )
@@ -61,7 +64,7 @@ row='| %-13s | %-7s | %8s | %-26s |\n'
 commit=$(git describe --always --dirty --abbrev=12)
 rows=() failed=0 spent=0 sharing=${#randomized[@]}
 # The caller's variables must not narrow a suite.
-unset MAKEFLAGS MAKEOVERRIDES ONLY SEED PART LAST_ONLY
+unset MAKEFLAGS MAKEOVERRIDES ONLY SEED SEEDS KEYS EVENTS PART LAST_ONLY RELEASE RUSD_BIN
 
 run_suite() { # run_suite SUITE ARGUMENTS: prints the commit, the result, the seconds and the arguments
     local words start result=passed
@@ -69,11 +72,20 @@ run_suite() { # run_suite SUITE ARGUMENTS: prints the commit, the result, the se
     echo "release-check: make $2 >$logs/$1.log" >&2
     export RUSD_SKIPPED=$logs/$1.skipped
     rm -f "$RUSD_SKIPPED"
-    bash -c "${builds[$1]:-}" >"$logs/$1.log" 2>&1 || result=FAILED
+    bash -c "${builds[$1]:-cargo test --workspace --no-run}" >"$logs/$1.log" 2>&1 || result=FAILED
     start=$SECONDS
     [ $result = FAILED ] || make "${words[@]}" >>"$logs/$1.log" 2>&1 || result=FAILED
     [[ $result = FAILED || ! -s $RUSD_SKIPPED ]] || result=SKIPPED
     echo "$commit $result $((SECONDS - start)) $2"
+}
+
+has_passed() { # has_passed SUITE ARGUMENTS: on this commit, and in no narrower run
+    local tested result earlier
+    [[ -z ${AGAIN:-} && $commit != *-dirty && -s $logs/$1.result ]] || return
+    read -r tested result _ earlier <"$logs/$1.result"
+    [[ $tested = "$commit" && $result = passed ]] || return
+    [[ $1 != packages || $earlier = "$2" ]] || return
+    [[ ${arguments[$1]} != *= || -z ${MINUTES:-} ]] || [ "${earlier##*=}" -ge "${2##*=}" ]
 }
 
 for suite in "${fixed[@]}" "${randomized[@]}"; do
@@ -85,9 +97,7 @@ for suite in "${fixed[@]}" "${randomized[@]}"; do
         minutes=${MINUTES:-$((share < 1 ? 1 : share))}
         if [[ $given = *SECONDS= ]]; then given+=$((minutes * 60)); else given+=$minutes; fi
     fi
-    if [[ -n ${AGAIN:-} || $commit = *-dirty ]] || ! grep -qs "^$commit passed " "$logs/$suite.result"; then
-        run_suite "$suite" "$given" >"$logs/$suite.result" </dev/null
-    fi
+    has_passed "$suite" "$given" || run_suite "$suite" "$given" >"$logs/$suite.result" </dev/null
     read -r _ result seconds given <"$logs/$suite.result"
     spent=$((spent + seconds))
     [ "$result" = passed ] || failed=$((failed + 1))

@@ -33,8 +33,18 @@ jobs:
           go-version-file: tools/go.mod
           cache: false
 
-      # Loop devices and network namespaces need root.
+      - uses: mamba-org/setup-micromamba@v2
+        with:
+          micromamba-binary-path: ${{ runner.temp }}/bin/micromamba
+          init-shell: none
+
+      - name: MinIO
+        run: |
+          PATH="$RUNNER_TEMP/bin:$PATH" tools/minio.sh
+          test -x tools/bin/minio
+
+      # Loop devices and network namespaces need root. A skipped test fails the run.
       - name: Test
         run: |
           git config --global --add safe.directory '*'
-          sudo env PATH="$PATH" HOME="$HOME" make ${{ matrix.suite }}
+          sudo env PATH="$PATH" HOME="$HOME" make release-check ONLY=${{ matrix.suite }}
