@@ -2,7 +2,7 @@
 //! They work with rusd and with etcd.
 //!
 //! Arguments, flags, `ETCDCTL_*` variables, output formats, error messages and exit codes match
-//! etcdctl 3.7, because scripts depend on all of them. Only the help texts differ. `tests/alike.rs`
+//! etcdctl 3.7, because scripts depend on all of them. Only the help texts differ. `tests/alike/`
 //! runs several hundred command lines through both binaries and compares the results.
 //!
 //! | commands | where |
