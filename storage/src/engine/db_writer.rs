@@ -7,7 +7,7 @@ use super::disk::{Disk, INSERTED_BYTES_MIN, RingName, Slots};
 use super::frame::{FrameKind, HEADER, Header};
 use super::location::FrameLocation;
 use super::sections::FindCuts;
-use super::segments::Segments;
+use super::segments::{DeadSegments, Segments};
 use crate::error::StorageError;
 use bytes::Bytes;
 use std::sync::Arc;
@@ -17,8 +17,7 @@ pub trait DbWriter {
     fn disk(&self) -> Arc<Disk>;
     fn slots(&mut self, ring: RingName) -> &mut Slots;
     fn next_id(&self) -> u64;
-    /// Counts bytes that are about to be inserted, and syncs first when they would exceed the limit
-    /// of unsynced bytes.
+    /// Counts bytes that are about to be inserted, and syncs first if sled needs that.
     fn count(&mut self, bytes: usize) -> Result<(), StorageError>;
     /// Syncs the Db.
     fn sync(&mut self) -> Result<(), StorageError>;
@@ -107,11 +106,22 @@ pub trait DbWriter {
     /// After this, the Db's next sync makes the state frames durable. The log entries that they
     /// cover must be inserted already.
     fn commit_state(&mut self) -> Result<(), StorageError> {
+        let dead = self.insert_manifest()?;
+        if !dead.is_empty() {
+            self.sync()?;
+            self.disk().raise_watermark();
+            dead.remove();
+        }
+        Ok(())
+    }
+
+    /// Like [`Self::commit_state`], but the caller removes the dead segments after the next sync.
+    fn insert_manifest(&mut self) -> Result<DeadSegments, StorageError> {
         let disk = self.disk();
         let old = disk.manifest.lock().clone();
         let Some(segments) = disk.segments().filter(|all| all.has_changed() || old.is_none())
         else {
-            return Ok(());
+            return Ok(DeadSegments::default());
         };
         let (manifest, dead) = segments.commit()?;
         let id = self.next_id();
@@ -120,11 +130,6 @@ pub trait DbWriter {
         let slots = self.insert_run(RingName::State, header, &encode_body(&manifest, true))?;
         *disk.manifest.lock() = Some((id, slots));
         self.free_run(RingName::State, &old.unwrap_or_default().1)?;
-        if !dead.is_empty() {
-            self.sync()?;
-            disk.raise_watermark();
-            dead.remove();
-        }
-        Ok(())
+        Ok(dead)
     }
 }

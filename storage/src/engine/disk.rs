@@ -42,8 +42,8 @@ use std::sync::{Arc, OnceLock};
 use stored::ReadOnlyDb;
 use writable::Writable;
 
-/// How many bytes may be inserted between two fdatasyncs. Beyond this sled may reuse a segment
-/// whose successor is not on disk yet.
+/// How many bytes may be inserted after an fdatasync, or after [`Disk::needs_sync`] has said no.
+/// With the pages that sled rewrites, they fill at most one of its segments.
 pub const UNSYNCED_BYTES_MAX: usize = SEGMENT_BYTES / 5;
 /// The least that an insertion counts towards that limit: sled rewrites a leaf of large values
 /// after ten changes in it, however small they are.
@@ -98,6 +98,8 @@ pub struct Disk {
     /// The same without insertions of the journal's key, which earlier releases don't read.
     data_sequence: AtomicU64,
     syncs: AtomicU64,
+    /// The segment of sled's log in which the last sync ended; `u64::MAX` before the first.
+    synced_segment: AtomicU64,
     /// Whether a sync has failed.
     sync_failed: AtomicBool,
     ahead: Preallocation,
@@ -159,6 +161,7 @@ impl Disk {
             sequence: AtomicU64::new(0),
             data_sequence: AtomicU64::new(0),
             syncs: AtomicU64::new(0),
+            synced_segment: AtomicU64::new(u64::MAX),
             sync_failed: AtomicBool::new(false),
             ahead: Preallocation::default(),
             segments: OnceLock::new(),
@@ -389,23 +392,39 @@ impl Disk {
         guarded(&self.path, "insert of a key", || self.writable().db.insert(key, bytes).map(drop))
     }
 
+    /// Makes sled write its buffer, and returns [`Self::stable_lsn`]. Nothing becomes durable.
+    fn flush(&self) -> Result<u64, StorageError> {
+        guarded(&self.path, "flush", || {
+            // sled reads its current buffer without pinning it, and another thread that makes sled
+            // write may replace the buffer meanwhile.
+            let _pinned = sled::pin();
+            self.writable().db.flush().map(|_| self.stable_lsn())
+        })
+    }
+
+    /// Whether a sync must precede the next [`UNSYNCED_BYTES_MAX`] bytes.
+    ///
+    /// Once sled writes segment `n` of its log, it takes segment `n - 2` for durable, and may
+    /// overwrite or truncate the old copies of the pages there. So its log may run at most one
+    /// segment ahead of the one in which the last sync ended.
+    pub fn needs_sync(&self) -> Result<bool, StorageError> {
+        let next_segment = (self.flush()? + 1) / SEGMENT_BYTES as u64;
+        Ok(next_segment != self.synced_segment.load(Ordering::Relaxed))
+    }
+
     /// Makes everything inserted so far durable, unless [`Options::without_sync`] forbids it.
     pub fn sync(&self) -> Result<(), StorageError> {
         if let Some(faults) = &self.faults {
             faults.before_sync().map_err(failed("sync", &self.path))?;
         }
-        guarded(&self.path, "flush", || {
-            // sled reads its current buffer without pinning it, and another thread that makes sled
-            // write may replace the buffer meanwhile.
-            let _pinned = sled::pin();
-            self.writable().db.flush().map(drop)
-        })?;
+        let flushed = self.flush()?;
         if !self.without_sync {
             self.file
                 .sync_data()
                 .inspect_err(|_| self.sync_failed.store(true, Ordering::Relaxed))
                 .map_err(failed("sync", &self.file_path()))?;
         }
+        self.synced_segment.store(flushed / SEGMENT_BYTES as u64, Ordering::Relaxed);
         let count = self.syncs.fetch_add(1, Ordering::Relaxed) + 1;
         if count.is_multiple_of(BLOB_CHECK_SYNCS) { self.check_no_blobs() } else { Ok(()) }
     }

@@ -14,7 +14,9 @@ use std::fs::{self, DirBuilder, File, OpenOptions, TryLockError};
 use std::io::{self, Write};
 use std::ops::Deref;
 use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt, PermissionsExt};
+use std::panic::resume_unwind;
 use std::path::Path;
+use std::thread;
 
 /// Converts an `io::Error` to a `StorageError` with the path and, if there is one, a remedy.
 pub fn failed(action: &'static str, path: &Path) -> impl FnOnce(io::Error) -> StorageError {
@@ -39,11 +41,19 @@ pub fn disable_copy_on_write(file: &File) -> bool {
 /// # Errors
 /// An I/O error, or the directory does not exist.
 pub fn sync_directory(path: &Path) -> io::Result<()> {
-    let directory = match File::open(path) {
-        // A sync needs read permission, which using the directory's entries does not.
-        Err(error) if error.kind() == io::ErrorKind::PermissionDenied => return Ok(()),
-        opened => opened?,
-    };
+    open_directory(path)?.as_ref().map_or(Ok(()), sync_open_directory)
+}
+
+/// Opens a directory for a sync; `None` without read permission, which its entries do not need.
+pub fn open_directory(path: &Path) -> io::Result<Option<File>> {
+    match File::open(path) {
+        Err(error) if error.kind() == io::ErrorKind::PermissionDenied => Ok(None),
+        opened => opened.map(Some),
+    }
+}
+
+/// The second half of [`sync_directory`].
+pub fn sync_open_directory(directory: &File) -> io::Result<()> {
     match directory.sync_all() {
         Err(error)
             if matches!(
@@ -55,6 +65,28 @@ pub fn sync_directory(path: &Path) -> io::Result<()> {
         }
         synced => synced,
     }
+}
+
+/// Runs `sync` for all items at once, so that a slow disk delays them only once. Returns the first
+/// error, after all have ended.
+pub fn sync_concurrently<T: Sync>(
+    items: &[T],
+    sync: impl Fn(&T) -> Result<(), StorageError> + Sync,
+) -> Result<(), StorageError> {
+    const MAX_THREADS: usize = 8;
+    let mut shares = items.chunks(items.len().div_ceil(MAX_THREADS).max(1));
+    let sync_share = |share: &[T]| share.iter().try_for_each(&sync);
+    let Some(own) = shares.next() else { return Ok(()) };
+    thread::scope(|scope| {
+        let spawn = |share| thread::Builder::new().spawn_scoped(scope, move || sync_share(share));
+        let others: Vec<_> = shares.map(|share| (share, spawn(share))).collect();
+        sync_share(own)?;
+        others.into_iter().try_for_each(|(share, spawned)| match spawned {
+            Ok(thread) => thread.join().unwrap_or_else(|panic| resume_unwind(panic)),
+            // The process is at its limit of threads.
+            Err(_) => sync_share(share),
+        })
+    })
 }
 
 /// Creates the directory and its missing parents, and makes the new names durable.

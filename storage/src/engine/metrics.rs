@@ -62,9 +62,9 @@ impl EngineMetrics {
         self.recent.lock().running = Some(Instant::now());
     }
 
-    /// Records whether the writer works on segments, where a stalled disk blocks any call.
-    pub(super) fn set_writing(&self, is_writing: bool) {
-        self.recent.lock().writing = is_writing.then(Instant::now);
+    /// Records whether the writer is in a call that a stalled disk blocks. Returns whether it was.
+    pub(super) fn set_writing(&self, is_writing: bool) -> bool {
+        std::mem::replace(&mut self.recent.lock().writing, is_writing.then(Instant::now)).is_some()
     }
 
     pub(super) fn set_probing(&self, is_probing: bool) {

@@ -28,7 +28,7 @@ use super::files::{failed, write_durably};
 use super::journal::{self, Journal};
 use super::log::{LogFrame, LogFrameBuilder, decode_entries};
 use super::queue::Job;
-use super::segments::Segments;
+use super::segments::{DeadSegments, Segments};
 use super::{Completion, LogEntry, Shared};
 use crate::error::StorageError;
 use crate::types::LogPosition;
@@ -64,6 +64,7 @@ pub struct Writer {
     pub(super) floor: Option<LogPosition>,
     /// Newest log position that an inserted state frame covers. A purge must not go beyond it.
     pub(super) state_upto: Option<LogPosition>,
+    /// Bytes counted towards [`UNSYNCED_BYTES_MAX`].
     pub(super) unsynced: usize,
     /// Whether this batch has checked the headroom. One that only the journal takes need not.
     is_space_checked: bool,
@@ -183,7 +184,7 @@ impl Writer {
             if let Job::Append(_, number, _) = &job {
                 last = Some(*number);
             } else if job.is_state_change() && self.disk.segments().is_some() {
-                self.change_segments(job)?;
+                self.reporting_stalls(|writer| writer.job(job))?;
                 continue;
             } else {
                 self.flush_packed()?;
@@ -194,6 +195,7 @@ impl Writer {
         if !self.acknowledged {
             self.flush_packed()?;
         }
+        let dead = self.commit_segments_if_due()?;
         self.publish();
         if let Some(number) = last {
             let mut log = self.shared.log.lock();
@@ -204,14 +206,10 @@ impl Writer {
         self.shared.metrics.inserts.took(begun.elapsed());
         if self.acknowledged {
             // Sync at half of sled's limit, to avoid a sync in the middle of the next batch.
-            if self.unsynced + self.packed.bytes() < UNSYNCED_BYTES_MAX / 2 {
-                Ok(())
-            } else {
-                self.sync_all()
+            if !dead.is_empty() || self.unsynced + self.packed.bytes() >= UNSYNCED_BYTES_MAX / 2 {
+                self.sync_all()?;
             }
-        } else if self.waiting.is_empty() {
-            Ok(())
-        } else {
+        } else if !dead.is_empty() || !self.waiting.is_empty() {
             if self.journal.as_ref().is_some_and(|it| it.has_records() || it.is_lost()) {
                 self.renew_journal()?;
             } else {
@@ -220,8 +218,11 @@ impl Writer {
             self.shared.metrics.commits.took(begun.elapsed());
             self.complete_waiting();
             self.raise_watermark();
-            Ok(())
         }
+        if !dead.is_empty() {
+            self.reporting_stalls(|_| dead.remove());
+        }
+        Ok(())
     }
 
     /// Moves the entries of a large batch into frames at its front. State frames may always follow
@@ -398,13 +399,23 @@ impl Writer {
         }
     }
 
-    /// Commits only between two jobs, which makes each of them atomic.
-    fn change_segments(&mut self, job: Job) -> Result<(), StorageError> {
-        self.shared.metrics.set_writing(true);
-        self.job(job)?;
-        self.shared.metrics.set_writing(false);
-        let is_due = self.disk.segments().is_some_and(|segments| segments.is_commit_due());
-        if is_due { self.commit_segments() } else { Ok(()) }
+    /// Runs file operations that block on a stalled disk, so that the stall is reported.
+    fn reporting_stalls<T>(&mut self, work: impl FnOnce(&mut Self) -> T) -> T {
+        let is_nested = self.shared.metrics.set_writing(true);
+        let result = work(self);
+        self.shared.metrics.set_writing(is_nested);
+        result
+    }
+
+    /// The routine commit. It ends a batch, so that a slow disk takes one for all its frames, and
+    /// the batch's own sync also covers the manifest.
+    fn commit_segments_if_due(&mut self) -> Result<DeadSegments, StorageError> {
+        if !self.disk.segments().is_some_and(|segments| segments.is_commit_due()) {
+            return Ok(DeadSegments::default());
+        }
+        self.flush_packed()?;
+        self.publish();
+        self.reporting_stalls(Self::insert_manifest)
     }
 
     /// After this, the Db's next sync makes the state frames durable in format 3 too.
@@ -414,10 +425,7 @@ impl Writer {
         }
         self.flush_packed()?;
         self.publish();
-        self.shared.metrics.set_writing(true);
-        self.commit_state()?;
-        self.shared.metrics.set_writing(false);
-        Ok(())
+        self.reporting_stalls(Self::commit_state)
     }
 
     /// Makes all acknowledged writes durable in the Db, so that the journal can be reused.
@@ -484,7 +492,10 @@ impl DbWriter for Writer {
             self.wait_for_disk_space()?;
         }
         if self.unsynced + bytes > UNSYNCED_BYTES_MAX {
-            self.sync()?;
+            if self.reporting_stalls(|writer| writer.disk.needs_sync())? {
+                self.sync()?;
+            }
+            self.unsynced = 0;
             self.wait_for_disk_space()?;
         }
         self.unsynced += bytes;

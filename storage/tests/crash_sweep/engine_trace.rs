@@ -145,6 +145,17 @@ impl Tracer {
         self.sync();
     }
 
+    /// Appends these entries as one batch, then applies and purges them.
+    pub fn burst(&mut self, entries: u64) {
+        let first = self.next();
+        self.append_entries(entries);
+        self.wait();
+        let applied = self.put_state(first, first + entries - 1).last;
+        let done = self.begin(Step::Purge(applied));
+        self.engine().purge(applied, done);
+        self.wait();
+    }
+
     pub fn engine(&self) -> &Engine {
         self.engine.as_ref().expect("open")
     }

@@ -18,7 +18,9 @@ mod segments;
 
 use disk::{Disk, LOSSES, Loss};
 use engine_checker::Progress;
-use engine_trace::{Trace, TraceOptions, Tracer};
+use engine_model::Step;
+use engine_trace::{ACKNOWLEDGED, Trace, TraceOptions, Tracer};
+use record::Op;
 use rusd_storage::engine::StorageFormat;
 use rusd_testkit::rng::Rng;
 use rusd_testkit::seed;
@@ -71,7 +73,7 @@ struct CrashPoint {
 
 /// The points to be tested when `ops` are applied to `disk`: all that differ from the previous one,
 /// or `some` of them.
-fn points(disk: Disk, ops: &[record::Op], seed: u64, some: u64) -> Vec<CrashPoint> {
+fn points(disk: Disk, ops: &[Op], seed: u64, some: u64) -> Vec<CrashPoint> {
     points_of(part(), disk, ops, seed, some, |_| true)
 }
 
@@ -82,8 +84,7 @@ fn points_after(
     some: u64,
     wanted: impl Fn(usize) -> bool,
 ) -> Vec<CrashPoint> {
-    let previous =
-        |at: usize| trace.ops[..at].iter().rposition(|op| !matches!(op, record::Op::Mark(_)));
+    let previous = |at: usize| trace.ops[..at].iter().rposition(|op| !matches!(op, Op::Mark(_)));
     points_of(part(), Disk::default(), &trace.ops, seed, some, |at| {
         previous(at).is_some_and(&wanted)
     })
@@ -93,14 +94,14 @@ fn points_after(
 fn points_of(
     part: (u64, u64),
     mut disk: Disk,
-    ops: &[record::Op],
+    ops: &[Op],
     seed: u64,
     some: u64,
     wanted: impl Fn(usize) -> bool,
 ) -> Vec<CrashPoint> {
     let mut all = Vec::new();
     for at in 0..=ops.len() {
-        if wanted(at) && !matches!(ops.get(at), Some(record::Op::Mark(_))) {
+        if wanted(at) && !matches!(ops.get(at), Some(Op::Mark(_))) {
             let losses =
                 (0..).zip(LOSSES).filter(|(_, loss)| disk.has_pending() || *loss == Loss::Nothing);
             all.extend(losses.map(|(number, loss)| CrashPoint {
@@ -120,9 +121,9 @@ fn points_of(
 
 /// Replays the operations up to each point, builds its image, and checks it with `judge`. Returns
 /// the number of points.
-fn sweep<J>(mut disk: Disk, ops: &[record::Op], points: &[CrashPoint], mut judge: J) -> usize
+fn sweep<J>(mut disk: Disk, ops: &[Op], points: &[CrashPoint], mut judge: J) -> usize
 where
-    J: FnMut(&Path, &CrashPoint, &[record::Op]) -> Result<(), String>,
+    J: FnMut(&Path, &CrashPoint, &[Op]) -> Result<(), String>,
 {
     let (mut made, mut judged) = (0, 0);
     for point in points {
@@ -152,13 +153,13 @@ where
     judged
 }
 
-fn short(op: &record::Op) -> String {
+fn short(op: &Op) -> String {
     format!("{op:?}").chars().take(100).collect()
 }
 
 /// Checks that the recording is complete: replayed without a loss, it must give the
 /// existing directory.
-fn check_recording(ops: &[record::Op], directory: &Path) {
+fn check_recording(ops: &[Op], directory: &Path) {
     let mut disk = Disk::default();
     ops.iter().for_each(|op| disk.apply(op));
     let place = tempfile::tempdir().expect("a directory");
@@ -187,10 +188,10 @@ fn engine_trace(seed: u64, shape: TraceOptions, script: impl FnOnce(&mut Tracer)
 }
 
 /// How many bytes were overwritten.
-fn rewritten(ops: &[record::Op]) -> u64 {
+fn rewritten(ops: &[Op]) -> u64 {
     let (mut ends, mut bytes) = (std::collections::HashMap::new(), 0);
     for op in ops {
-        if let record::Op::Write(path, at, content) = op {
+        if let Op::Write(path, at, content) = op {
             let end: &mut u64 = ends.entry(path).or_default();
             bytes += (*end).min(at + content.len() as u64).saturating_sub(*at);
             *end = (*end).max(at + content.len() as u64);
@@ -275,12 +276,12 @@ fn each_conversion_survives_a_cut_at_any_step() {
                     tracer.engine().format() == to as u32 && !tracer.engine().needs_conversion()
                 );
             });
-            let begins = |op: &record::Op| matches!(op, record::Op::Write(_, _, text) if text.ends_with(b" converting\n"));
+            let begins =
+                |op: &Op| matches!(op, Op::Write(_, _, text) if text.ends_with(b" converting\n"));
             let first = trace.ops.iter().position(begins).expect("FORMAT announces it");
             for is_rename in [true, false] {
-                let wanted = |at: usize| {
-                    at >= first && matches!(trace.ops[at], record::Op::Rename(..)) == is_rename
-                };
+                let wanted =
+                    |at: usize| at >= first && matches!(trace.ops[at], Op::Rename(..)) == is_rename;
                 let judged =
                     sweep_engine(&trace, &points_after(&trace, seed + to as u64, 3, wanted));
                 assert!(judged > 0 || full(), "no image of {from:?} to {to:?} was judged");
@@ -305,6 +306,39 @@ fn the_engine_keeps_what_it_acknowledged_when_space_is_reused() {
         let judged = sweep_engine(&trace, &points);
         assert!(judged > 2, "only {judged} images were judged");
     }
+}
+
+/// One batch fills several of sled's segments, and reuses those of earlier batches. It needs a sync
+/// for each of them, and no more.
+#[test]
+fn a_batch_larger_than_sleds_segments_survives_a_cut() {
+    const SLED_SEGMENT_BYTES: u64 = 8 << 20;
+    let _alone = SERIAL.lock();
+    let seed = seed();
+    let trace = engine_trace(seed, TraceOptions::new(StorageFormat::Segmented), |tracer| {
+        (0..4).for_each(|_| tracer.burst(5000));
+    });
+    let mark = |number| trace.ops.iter().position(|op| matches!(op, Op::Mark(n) if *n == number));
+    let step = trace.steps.iter().rposition(|it| matches!(it, Step::Append(_)));
+    let begun = step.expect("a batch") as u64 * 2;
+    let last_batch = mark(begun).expect("marked")..mark(begun + ACKNOWLEDGED).expect("marked");
+    let ops = &trace.ops[last_batch.clone()];
+    let entered: Vec<usize> = (ops.split(|op| matches!(op, Op::Sync(it) if it.ends_with("db"))))
+            .map(|unsynced| {
+                let begins_segment = |op: &&Op| {
+                    matches!(op, Op::Write(it, at, _) if it.ends_with("db") && at % SLED_SEGMENT_BYTES == 0)
+                };
+                unsynced.iter().filter(begins_segment).count()
+            })
+            .collect();
+    println!("segments entered between syncs: {entered:?}");
+    let is_write = |at| last_batch.contains(&at) && matches!(trace.ops[at], Op::Write(..));
+    let judged = sweep_engine(&trace, &points_after(&trace, seed, 8, is_write));
+    assert!(judged > 0 || full(), "no image was judged");
+    assert!(rewritten(&trace.ops) > SLED_SEGMENT_BYTES, "no space was reused");
+    assert!(entered.iter().all(|count| *count <= 1), "a sync is missing");
+    let segments: usize = entered.iter().sum();
+    assert!(segments >= 2 && entered.len() <= segments + 3, "too many syncs");
 }
 
 /// A second power cut hits during recovery.
@@ -362,9 +396,9 @@ fn a_member_keeps_what_it_acknowledged_at_every_cut() {
         record::skip_syncs(true);
         let (mut acknowledged, mut seen) = (None, 0);
         let judged = sweep(Disk::default(), &trace.ops, &points, |image, point, made| {
-            let marks = made[seen..].iter().filter_map(|op| {
-                if let record::Op::Mark(index) = op { Some(*index) } else { None }
-            });
+            let marks = made[seen..]
+                .iter()
+                .filter_map(|op| if let Op::Mark(index) = op { Some(*index) } else { None });
             acknowledged = acknowledged.max(marks.max());
             seen = made.len();
             runtime.block_on(member_trace::check_image(

@@ -29,8 +29,8 @@ use super::Options;
 use super::blocks::BlockMap;
 use super::body::StoredPart;
 use super::files::{
-    allocate, disable_copy_on_write, failed, is_out_of_space, keep_owner, sync_directory,
-    truncate_gradually,
+    allocate, disable_copy_on_write, failed, is_out_of_space, keep_owner, open_directory,
+    sync_concurrently, sync_open_directory, truncate_gradually,
 };
 use super::frame::Header;
 use super::space::free_bytes;
@@ -73,6 +73,9 @@ struct Table {
     allocated: u64,
     /// Uncompressed bytes appended since the last commit; `None` if nothing has changed.
     uncommitted: Option<u64>,
+    /// The directory, while a name in it is not durable. It is opened with the segment, so that a
+    /// commit needs neither a free descriptor nor its path.
+    unsynced_directory: Option<File>,
 }
 
 struct Segment {
@@ -88,6 +91,11 @@ struct Segment {
     is_index_settled: bool,
 }
 
+enum Unsynced {
+    Segment(Arc<SegmentFile>),
+    Directory(File),
+}
+
 /// How full a segment is.
 #[derive(Clone, Copy, Debug)]
 pub struct SegmentUsage {
@@ -97,6 +105,7 @@ pub struct SegmentUsage {
 }
 
 /// The segments that a new manifest omits.
+#[derive(Default)]
 pub struct DeadSegments(Vec<Arc<SegmentFile>>);
 
 impl Segments {
@@ -176,13 +185,12 @@ impl Segments {
             // A failed preallocation keeps the blocks that it got.
             self.allocate(&file, 0, allocated).inspect_err(|_| _ = file.set_len(0))?;
         }
-        if !self.options.without_sync {
-            sync_directory(&self.path)?;
-        }
+        let directory = open_directory(&self.path)?;
         let file = SegmentFile { number, file, directory: Arc::clone(&self.path) };
         let mut table = self.table.lock();
         table.segments.insert(number, Segment::new(file));
         table.allocated = allocated;
+        table.unsynced_directory = directory;
         table.uncommitted.get_or_insert(0);
         Ok(())
     }
@@ -232,21 +240,33 @@ impl Segments {
             >= Some(if table.is_last_full(smallest) { smallest / 8 } else { smallest })
     }
 
-    /// Makes the records durable. After an error the segments must not be used again, because the
+    /// Makes the records and names durable. After an error the segments must not be used again, because the
     /// kernel reports it only once.
     pub fn sync(&self) -> Result<(), StorageError> {
-        let unsynced: Vec<Arc<SegmentFile>> = (self.table.lock().segments.values())
-            .filter(|segment| !segment.is_synced)
-            .map(|segment| Arc::clone(&segment.file))
-            .collect();
-        for file in unsynced {
-            if let Some(faults) = &self.options.faults {
+        let mut table = self.table.lock();
+        let directory = table.unsynced_directory.take();
+        let files = table.segments.values().filter(|segment| !segment.is_synced);
+        let files = files.map(|segment| Unsynced::Segment(Arc::clone(&segment.file)));
+        let unsynced: Vec<Unsynced> = files.chain(directory.map(Unsynced::Directory)).collect();
+        drop(table);
+        if let Some(faults) = &self.options.faults {
+            for file in &unsynced {
+                let Unsynced::Segment(file) = file else { continue };
                 faults.before_sync().map_err(|error| file.failed("sync", error))?;
             }
-            if !self.options.without_sync {
-                file.file.sync_data().map_err(|error| file.failed("sync", error))?;
-            }
-            self.table.lock().segment_of(&file).is_synced = true;
+        }
+        if !self.options.without_sync {
+            sync_concurrently(&unsynced, |file| match file {
+                Unsynced::Segment(it) => {
+                    it.file.sync_data().map_err(|error| it.failed("sync", error))
+                }
+                Unsynced::Directory(it) => {
+                    sync_open_directory(it).map_err(failed("sync", &self.path))
+                }
+            })?;
+        }
+        for segment in self.table.lock().segments.values_mut() {
+            segment.is_synced = true;
         }
         Ok(())
     }
