@@ -16,6 +16,8 @@ use super::crc_segments::{Segment, Segments, end_of};
 use super::hash::{CHUNK_BYTES, HashState};
 use crate::error::StorageError;
 use crate::types::{Record, Revision};
+use std::collections::BTreeSet;
+use std::iter::repeat_n;
 use std::ops::RangeInclusive;
 
 /// Keys and changes that are examined per lock acquisition.
@@ -26,6 +28,8 @@ const STEPS_PER_RECORD: usize = 16;
 const FRAMES_PER_STEP: usize = 16;
 /// It ends after this many valid segments in a row, because apply may be waiting to run one.
 const SEGMENTS_PER_STEP: usize = if cfg!(test) { 8 } else { 4096 };
+/// Limits [`Refresh::died`] to about 4 MiB. Beyond it a compaction needs more index lookups.
+const MAX_DIED_RECORDS: usize = if cfg!(test) { 8 } else { 128 << 10 };
 
 /// The segments of all records that were live at a compact revision.
 #[derive(Debug)]
@@ -55,6 +59,8 @@ struct Refresh {
     summed: usize,
     /// Only the records that are live at this revision count; all if it is `None`.
     live_at: Option<i64>,
+    /// Some or all of the records that have made a pending segment stale.
+    died: BTreeSet<Revision>,
 }
 
 impl Store {
@@ -122,7 +128,7 @@ impl CompactionHash {
                         self.added.done.remove(change);
                     }
                 } else if entry.is_live_at(change, before) && !entry.is_live_at(change, kept_at) {
-                    self.previous.pending.remove(change);
+                    self.previous.remove(change);
                 }
                 after = change;
             }
@@ -152,7 +158,15 @@ impl CompactionHash {
 
 impl Refresh {
     fn new(pending: Segments, live_at: Option<i64>) -> Self {
-        Self { pending, done: Segments::default(), total: Crc::default(), summed: 0, live_at }
+        let died = BTreeSet::new();
+        Self { pending, done: Segments::default(), total: Crc::default(), summed: 0, live_at, died }
+    }
+
+    /// Takes a record out of its pending segment.
+    fn remove(&mut self, revision: Revision) {
+        if self.pending.remove(revision) && self.died.len() < MAX_DIED_RECORDS {
+            self.died.insert(revision);
+        }
     }
 
     /// Returns the number of records that it has read, or `None` if nothing was pending.
@@ -173,8 +187,7 @@ impl Refresh {
             count += records.len();
             bytes += records.iter().map(|record| record.kv.value.len()).sum::<usize>();
             if let Some(live_at) = self.live_at {
-                let mut is_live = store.are_live(&records, live_at).into_iter();
-                records.retain(|_| is_live.next() == Some(true));
+                self.retain_live(store, &mut records, end_of(last), live_at);
             }
             self.advance(&records, end_of(last));
         }
@@ -185,6 +198,30 @@ impl Refresh {
         }
         self.summed = end;
         Ok(Some(count))
+    }
+
+    /// Drops the dead among the records of the stale segments up to `known`.
+    ///
+    /// In a large index each lookup misses the CPU's cache, so at first only the likely dead are
+    /// looked up. If a segment then has as many records as are live in it, none of them is dead.
+    fn retain_live(&self, store: &Store, records: &mut Vec<Record>, known: Revision, at: i64) {
+        let mut is_doubtful = store.log.may_be_dead(records);
+        for (is_doubtful, record) in is_doubtful.iter_mut().zip(&*records) {
+            *is_doubtful |= self.died.contains(&record.revision);
+        }
+        store.drop_dead(records, &is_doubtful, at);
+        is_doubtful.clear();
+        for segment in &self.pending.list {
+            let rest = &records[is_doubtful.len()..];
+            if rest.is_empty() {
+                break;
+            }
+            let count = rest.partition_point(|record| record.revision <= segment.last);
+            let is_proven = segment.last <= known && segment.records() == Some(count);
+            is_doubtful.extend(repeat_n(!is_proven, count));
+        }
+        is_doubtful.resize(records.len(), true);
+        store.drop_dead(records, &is_doubtful, at);
     }
 
     /// The revisions of the stale segments that begin at or before the main revision `last`.
@@ -211,6 +248,10 @@ impl Refresh {
             if segment.is_stale {
                 while let Some(record) = records.next_if(|next| next.revision <= segment.last) {
                     self.done.push(record);
+                }
+                if self.pending.after < known && known < segment.last {
+                    // Its count includes the records that are done now.
+                    self.pending.list[0] = Segment::unread(segment.last);
                 }
                 self.pending.after = self.pending.after.max(known);
                 if segment.last > self.pending.after {

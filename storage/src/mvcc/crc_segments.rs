@@ -80,6 +80,11 @@ impl Segment {
         Self { is_stale: true, ..Self::new(last, Crc::default(), UNCOUNTED) }
     }
 
+    /// How many records it has, if that is known.
+    pub(super) fn records(&self) -> Option<usize> {
+        (self.records != UNCOUNTED).then_some(self.records.into())
+    }
+
     pub(super) fn crc(&self) -> Crc {
         assert!(!self.is_stale, "{self:?} is hashed without being read");
         Crc { value: self.crc, len: self.len }
@@ -136,16 +141,21 @@ impl Segments {
         self.list.pop_front().inspect(|segment| self.after = segment.last)
     }
 
-    /// Takes a record out of its segment. It must be in there, and is removed only once.
-    pub(super) fn remove(&mut self, revision: Revision) {
+    /// Takes a record out of its segment. It must be in there, and is removed only once. Returns
+    /// whether others are known to remain.
+    pub(super) fn remove(&mut self, revision: Revision) -> bool {
         let at = self.list.partition_point(|segment| segment.last < revision);
-        let Some(segment) = self.list.get_mut(at) else { return };
+        let Some(segment) = self.list.get_mut(at) else { return false };
         match segment.records {
-            0 | UNCOUNTED => {}
-            1 => *segment = Segment::new(segment.last, Crc::default(), 0),
+            0 | UNCOUNTED => false,
+            1 => {
+                *segment = Segment::new(segment.last, Crc::default(), 0);
+                false
+            }
             _ => {
                 segment.records -= 1;
                 segment.is_stale = true;
+                true
             }
         }
     }

@@ -9,6 +9,7 @@ use crate::error::{Rejection, StorageError};
 use crate::measure::{Histogram, Stopwatch};
 use crate::types::Record;
 use parking_lot::Mutex;
+use std::borrow::Borrow;
 
 /// Number of compaction hashes that are cached.
 pub(super) const MAX_CACHED_HASHES: usize = 10;
@@ -16,6 +17,12 @@ pub(super) const MAX_CACHED_HASHES: usize = 10;
 pub(super) const CHUNK_BYTES: usize = 1 << 20;
 /// Keys scanned per lock acquisition.
 const CHUNK_KEYS: usize = 1000;
+
+#[cfg(test)]
+thread_local! {
+    /// How many records this thread has looked up in the index.
+    pub(super) static LIVENESS_LOOKUPS: std::cell::Cell<usize> = const { std::cell::Cell::new(0) };
+}
 
 /// A hash in progress, or the finished hash of a compaction. The latter is based on the previous
 /// compact revision.
@@ -194,12 +201,23 @@ impl Store {
         Ok(next > hashing.revision)
     }
 
+    /// Removes those of the doubtful records that are not live at the main revision `main`.
+    pub(super) fn drop_dead(&self, records: &mut Vec<Record>, is_doubtful: &[bool], main: i64) {
+        let doubtful: Vec<&Record> =
+            records.iter().zip(is_doubtful).filter_map(|(it, is)| is.then_some(it)).collect();
+        let mut is_live = self.are_live(&doubtful, main).into_iter();
+        let mut is_doubtful = is_doubtful.iter();
+        records.retain(|_| is_doubtful.next() == Some(&false) || is_live.next() == Some(true));
+    }
+
     /// For each record, whether it is a put and its key's state at the main revision `main`.
-    pub(super) fn are_live(&self, records: &[Record], main: i64) -> Vec<bool> {
+    fn are_live(&self, records: &[impl Borrow<Record>], main: i64) -> Vec<bool> {
+        #[cfg(test)]
+        LIVENESS_LOOKUPS.set(LIVENESS_LOOKUPS.get() + records.len());
         let mut are_live = Vec::with_capacity(records.len());
         for records in records.chunks(CHUNK_RECORDS) {
             let index = self.index.read();
-            are_live.extend(records.iter().map(|record| {
+            are_live.extend(records.iter().map(Borrow::borrow).map(|record: &Record| {
                 let entry = index.tree.get(&record.kv.key);
                 entry.is_some_and(|entry| entry.is_live_at(record.revision, main))
             }));

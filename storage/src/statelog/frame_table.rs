@@ -262,6 +262,12 @@ impl FrameTable {
         }
     }
 
+    /// Whether the record is a tombstone, or may be a put that is counted as dead.
+    pub fn may_be_dead(&self, record: &Record) -> bool {
+        record.tombstone
+            || self.dead_puts.contains_key(&DeadPut::new(&record.kv.key, record.revision))
+    }
+
     /// Whether a dead record must stay on disk all the same: it is a tombstone, and an earlier dead
     /// put of its key is still there.
     pub fn must_keep(&self, record: &Record) -> bool {

@@ -272,6 +272,16 @@ impl StateLog {
         }
     }
 
+    /// For each record, whether it is likely to be a tombstone or pruned. Only the index knows.
+    pub(crate) fn may_be_dead(&self, records: &[Record]) -> Vec<bool> {
+        let mut found = Vec::with_capacity(records.len());
+        for records in records.chunks(COUNT_BATCH_SIZE) {
+            let table = self.table.read();
+            found.extend(records.iter().map(|record| table.may_be_dead(record)));
+        }
+        found
+    }
+
     /// Both sizes, read atomically. Separate reads with a write in between could show more in use
     /// than the total.
     pub fn sizes(&self) -> Sizes {

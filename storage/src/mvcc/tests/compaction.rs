@@ -2,6 +2,7 @@
 //! writes.
 
 use super::*;
+use crate::mvcc::hash::LIVENESS_LOOKUPS;
 
 #[test]
 fn a_cursor_keeps_its_revision_through_a_compaction() {
@@ -342,6 +343,30 @@ fn a_batch_is_a_number_of_records_whatever_their_size() {
     // Pruning is the same for both sizes. Hashing and GC take up to four batches each, although
     // the large values are 900 frames.
     assert!(small >= 4 && large <= small + 2 * 4, "{small} and {large} batches");
+}
+
+/// Each round leaves more dead records on disk between the live ones.
+#[test]
+fn a_compaction_looks_up_few_live_records_and_keeps_its_hash() {
+    const KEYS: usize = 2000;
+    let mut fixture = Fixture::new(1 << 20);
+    let key = |number: usize| format!("k{:04}", number % KEYS);
+    (0..KEYS).for_each(|number| fixture.put(&key(number), "a value"));
+    fixture.compact(fixture.revision);
+    fixture.work();
+    let mut lookups = 0;
+    for round in 0..20 {
+        (0..8).for_each(|at| fixture.put(&key((round * 8 + at) * 379), "another"));
+        let mut full = fixture.store.begin_hash(fixture.revision, fixture.compacted, true);
+        while !fixture.store.hash_some(&mut full, None).expect("storage") {}
+        let expected = (full.hash, fixture.compacted);
+        fixture.compact(fixture.revision);
+        let before = LIVENESS_LOOKUPS.get();
+        fixture.work();
+        lookups += LIVENESS_LOOKUPS.get() - before;
+        assert_eq!(fixture.store.compaction_hash(fixture.revision), Some(expected));
+    }
+    assert!(lookups < 160 * 2, "{lookups} lookups for 160 changes");
 }
 
 proptest! {
