@@ -67,6 +67,12 @@ pub trait System: Sync {
         Err(unsupported("preallocation"))
     }
 
+    /// Waits until the file's dirty pages are written, which need not make them durable. An error
+    /// counts as a failed sync: the kernel does not report it again.
+    fn write_back(&self, file: &File) -> io::Result<()> {
+        file.sync_data()
+    }
+
     /// Opens a file for writes that bypass the page cache. They must be whole, aligned sectors.
     fn open_direct(&self, _path: &Path) -> io::Result<File> {
         Err(unsupported("direct I/O"))

@@ -32,6 +32,7 @@ fn dropping_the_page_cache_keeps_the_data() {
         let file = tempfile::tempfile().expect("a file");
         system.drop_page_cache(&file).expect("an empty file has no pages");
         file.write_all_at(&[7; 70_000], 0).expect("written");
+        system.write_back(&file).expect("written back");
         file.sync_all().expect("synced");
         system.drop_page_cache(&file).expect("dropped");
         let mut found = [0; 70_000];

@@ -55,7 +55,7 @@ pub const DAMAGED_EXTENSION: &str = "journal.damaged";
 const ITEM: usize = 5;
 const POSITION: usize = 16;
 /// The size of the file. The Db grows about twice as fast (log and state) and is synced after at
-/// most 1.6 MB, so a larger journal would rarely be used.
+/// most 1.6 MB of small batches, so a larger journal would rarely be used.
 const JOURNAL_BYTES: usize = 1 << 20;
 /// What the items of one record may take.
 pub const ITEM_BYTES_MAX: usize = JOURNAL_BYTES - HEADER;

@@ -125,7 +125,7 @@ impl Disk {
     /// Applies the next recorded operation.
     pub fn apply(&mut self, op: &Op) {
         match op {
-            Op::Mark(_) => {}
+            Op::Mark(_) | Op::WriteBack(_) => {}
             Op::Create(path) => {
                 self.files.push(Vec::new());
                 self.name(DirChange::Add(path.clone(), Node::File(self.files.len() - 1)));

@@ -25,6 +25,8 @@ pub enum Op {
     SetLen(PathBuf, u64),
     /// Syncs a file, by fsync or fdatasync.
     Sync(PathBuf),
+    /// Writes the dirty pages of a segment, which guarantees nothing after a power cut.
+    WriteBack(PathBuf),
     /// Syncs a directory.
     SyncDir(PathBuf),
     /// Renames the first path to the second.
@@ -213,7 +215,7 @@ pub unsafe extern "C" fn fdatasync(fd: c_int) -> c_int {
     synced(fd, libc::SYS_fdatasync)
 }
 
-/// This isn't recorded, because it guarantees nothing after a power cut.
+/// sled's calls are not recorded, because they would only add equal crash points.
 ///
 /// # Safety
 /// As `sync_file_range(2)`.
@@ -227,7 +229,11 @@ pub unsafe extern "C" fn sync_file_range(
     if UNSYNCED.load(Ordering::SeqCst) {
         return 0;
     }
-    system(libc::SYS_sync_file_range, [fd.into(), at, count, flags.into()]) as c_int
+    let op = |root: &Path| {
+        let segment = of_descriptor(root, fd).filter(|path| crate::segments::is_segment(path));
+        segment.map(Op::WriteBack).into_iter().collect()
+    };
+    call(op, || system(libc::SYS_sync_file_range, [fd.into(), at, count, flags.into()])) as c_int
 }
 
 /// # Safety

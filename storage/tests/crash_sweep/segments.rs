@@ -3,11 +3,12 @@
 
 use crate::disk::{Disk, Loss};
 use crate::engine_checker::{Progress, check_image};
-use crate::engine_trace::{Trace, TraceOptions};
+use crate::engine_trace::{Trace, TraceOptions, options};
 use crate::record::Op;
 use crate::{SERIAL, engine_trace, full, points_after, seed, sweep_engine};
 use rusd_storage::engine::StorageFormat;
 use rusd_testkit::rng::Rng;
+use std::collections::BTreeMap;
 use std::path::Path;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -68,6 +69,28 @@ fn a_cut_after_any_operation_on_a_segment_loses_nothing() {
         let points = points_after(&trace, seed, 6, |at| kind_of(&trace.ops[at]) == kind);
         assert!(sweep_engine(&trace, &points) > 0 || full(), "no cut follows {kind:?}");
     }
+}
+
+/// One long sync would make a disk with little bandwidth count as hung.
+#[test]
+fn a_large_batch_leaves_few_dirty_bytes_for_its_commit() {
+    let _alone = SERIAL.lock();
+    let trace = engine_trace(seed(), TraceOptions::new(StorageFormat::Segmented), |tracer| {
+        tracer.fragment(200);
+    });
+    let limit = options(Path::new("")).segment_bytes as usize;
+    let mut dirty = BTreeMap::new();
+    for op in &trace.ops {
+        match op {
+            Op::Write(path, _, bytes) if is_segment(path) => {
+                assert!(dirty.values().sum::<usize>() < limit, "{dirty:?}");
+                *dirty.entry(path).or_default() += bytes.len();
+            }
+            Op::Sync(path) | Op::WriteBack(path) => drop(dirty.remove(path)),
+            _ => {}
+        }
+    }
+    assert!(trace.ops.iter().filter(|op| kind_of(op) == Some(Kind::Write)).count() >= 200);
 }
 
 /// Why the image that a cut after `ops` leaves is wrong, if it is.

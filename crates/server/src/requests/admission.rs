@@ -23,7 +23,7 @@ use tokio::time::Instant;
 const LARGE_BYTES: usize = 4 << 10;
 /// The fixed work of a request, as bytes.
 const REQUEST_COST: usize = 512;
-/// Fills one sync of the log. It shrinks only while requests take longer than their share.
+/// The window of an idle lane. It shrinks only while requests take longer than their share.
 const MIN_WINDOW: usize = 2 << 20;
 /// More would add latency and no throughput.
 const MAX_WINDOW: usize = 32 << 20;

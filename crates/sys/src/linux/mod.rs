@@ -16,7 +16,7 @@ use std::ffi::c_int;
 use std::fs::{self, File};
 use std::io;
 use std::ops::Range;
-use std::os::fd::BorrowedFd;
+use std::os::fd::{AsRawFd, BorrowedFd};
 use std::os::linux::net::SocketAddrExt;
 use std::os::unix::fs::OpenOptionsExt;
 use std::os::unix::net::SocketAddr;
@@ -29,6 +29,21 @@ pub struct Linux;
 impl System for Linux {
     fn preallocate(&self, file: &File, end: u64, bytes: u64) -> io::Result<()> {
         Ok(rustix::fs::fallocate(file, FallocateFlags::KEEP_SIZE, end, bytes)?)
+    }
+
+    #[allow(unsafe_code)]
+    fn write_back(&self, file: &File) -> io::Result<()> {
+        let flags = libc::SYNC_FILE_RANGE_WAIT_BEFORE
+            | libc::SYNC_FILE_RANGE_WRITE
+            | libc::SYNC_FILE_RANGE_WAIT_AFTER;
+        // SAFETY: the descriptor is open, and the call takes no pointer.
+        if unsafe { libc::sync_file_range(file.as_raw_fd(), 0, 0, flags) } == 0 {
+            return Ok(());
+        }
+        match io::Error::last_os_error() {
+            error if error.raw_os_error() == Some(libc::ENOSYS) => file.sync_data(),
+            error => Err(error),
+        }
     }
 
     fn open_direct(&self, path: &Path) -> io::Result<File> {

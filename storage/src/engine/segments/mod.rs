@@ -73,6 +73,8 @@ struct Table {
     allocated: u64,
     /// Uncompressed bytes appended since the last commit; `None` if nothing has changed.
     uncommitted: Option<u64>,
+    /// Bytes appended since the last sync or write-back.
+    dirty_bytes: u64,
     /// The directory, while a name in it is not durable. It is opened with the segment, so that a
     /// commit needs neither a free descriptor nor its path.
     unsynced_directory: Option<File>,
@@ -197,6 +199,7 @@ impl Segments {
 
     /// Appends a frame or run. It is readable at once, and durable after a commit.
     pub fn append(&self, header: Header, parts: &[StoredPart]) -> Result<Record, StorageError> {
+        self.limit_dirty_pages()?;
         let (file, end) = self.table.lock().end();
         let id = header.id;
         let bytes = record::encode(header, file.number, parts);
@@ -204,12 +207,28 @@ impl Segments {
         let saved: usize = parts.iter().map(StoredPart::saved_bytes).sum();
         let mut table = self.table.lock();
         *table.uncommitted.get_or_insert(0) += (bytes.len() + saved) as u64;
+        table.dirty_bytes += bytes.len() as u64;
         let segment = table.segment_of(&file);
         assert_eq!(segment.bytes, end, "two threads have appended to a segment");
         segment.is_synced = false;
         let record = segment.next_record(*bytes.first_chunk().expect("a record has a frame"));
         segment.push(&record, Some(id));
         Ok(record)
+    }
+
+    /// Keeps the commit after a large batch short. A disk with little bandwidth would otherwise
+    /// take so long for it that it counts as hung.
+    fn limit_dirty_pages(&self) -> Result<(), StorageError> {
+        let mut table = self.table.lock();
+        if table.dirty_bytes < self.options.segment_bytes || self.options.without_sync {
+            return Ok(());
+        }
+        table.dirty_bytes = 0;
+        let files = table.unsynced_files();
+        drop(table);
+        files.iter().try_for_each(|file| {
+            rusd_sys::system().write_back(&file.file).map_err(|error| file.failed("sync", error))
+        })
     }
 
     /// The block map of a body that is stored as `parts`.
@@ -231,7 +250,7 @@ impl Segments {
         self.table.lock().uncommitted.is_some()
     }
 
-    /// Whether a commit is due. That bounds the dirty pages, and what a restart applies again.
+    /// Whether a commit is due. That bounds what a restart applies again.
     /// It comes early at the end of a segment, so that the next one syncs only one file.
     pub fn is_commit_due(&self) -> bool {
         let table = self.table.lock();
@@ -245,8 +264,8 @@ impl Segments {
     pub fn sync(&self) -> Result<(), StorageError> {
         let mut table = self.table.lock();
         let directory = table.unsynced_directory.take();
-        let files = table.segments.values().filter(|segment| !segment.is_synced);
-        let files = files.map(|segment| Unsynced::Segment(Arc::clone(&segment.file)));
+        table.dirty_bytes = 0;
+        let files = table.unsynced_files().into_iter().map(Unsynced::Segment);
         let unsynced: Vec<Unsynced> = files.chain(directory.map(Unsynced::Directory)).collect();
         drop(table);
         if let Some(faults) = &self.options.faults {
@@ -320,6 +339,11 @@ impl Table {
 
     fn bytes(&self) -> u64 {
         self.segments.values().map(|segment| segment.bytes).sum()
+    }
+
+    fn unsynced_files(&self) -> Vec<Arc<SegmentFile>> {
+        let unsynced = self.segments.values().filter(|segment| !segment.is_synced);
+        unsynced.map(|segment| Arc::clone(&segment.file)).collect()
     }
 
     fn is_last_full(&self, smallest: u64) -> bool {
