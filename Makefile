@@ -238,7 +238,7 @@ crash-sweep: # every crash point, flipped bit and corrupt sector of small stores
 
 .PHONY: package package-test
 ARCH ?= amd64 arm64
-package: ## dist/: archives, Debian packages, an image and a chart for ARCH="amd64 arm64"; builds static binaries, which takes twenty minutes for each
+package: ## dist/: archives, Debian packages, an image and a chart for ARCH="amd64 arm64"; builds static binaries, which takes up to half an hour for each
 	scripts/package-build.sh $(ARCH)
 	scripts/package.sh $(ARCH)
 	$(if $(filter amd64,$(ARCH)),scripts/package-build.sh --check-size)

@@ -13,6 +13,10 @@
 # cross-compiling (`pip install ziglang cargo-zigbuild`). Each takes twenty minutes on two cores;
 # CARGO_BUILD_BUILD_DIR sets the directory for intermediate files.
 #
+# The Linux binary for the host architecture is built twice, for profile-guided optimization (PGO).
+# That needs Go and `rustup component add llvm-tools`, and writes rusd.profdata beside the binary.
+# PGO_PROFILE=FILE uses that profile instead of making one, and PGO_PROFILE=none uses none.
+#
 # The binary is stripped. Symbols and line numbers for backtraces and profiles are in rusd.debug,
 # which is found automatically beside the binary or under /usr/lib/debug.
 set -euo pipefail
@@ -31,6 +35,34 @@ sysroot=$(rustc --print sysroot)
 host=$(rustc -vV | sed -n 's/^host: //p')
 # Rust's own tool handles all architectures, unlike that of most systems.
 objcopy() { LD_LIBRARY_PATH=$sysroot/lib "$sysroot/lib/rustlib/$host/bin/rust-objcopy" "$@"; }
+profdata=$sysroot/lib/rustlib/$host/bin/llvm-profdata
+
+# Builds $built with these further flags for all crates, given as the items of a TOML array. Unlike
+# another cargo profile, they leave the names of symbols alone, by which PGO finds its functions.
+compile() {
+    "${build[@]}" --profile shipped --locked --bin rusd --target "$target" \
+        --config "target.$target.rustflags=[$1]" ${link[@]+"${link[@]}"}
+}
+
+# Writes $profile from the benchmark's main workloads on an instrumented binary.
+train() {
+    local raw=$PWD/target/pgo
+    tools/build.sh bench
+    rm -rf "$raw"
+    compile "'-Cprofile-generate=$raw', '-Cdebuginfo=0'"
+    tools/bin/bench -train -rusd "$built" >/dev/null
+    "$profdata" merge -o "$profile" "$raw"
+    rm -rf "$raw"
+}
+
+# The compiler silently ignores a profile of other code.
+check_profile_was_used() {
+    local symbols
+    symbols=$("$profdata" show --covered "$profile" | grep -o '_ZN12rusd_storage5apply[^ ]*')
+    grep -qaF "$symbols" "$built" && return
+    echo "package-build: $profile is not a profile of this build" >&2
+    exit 1
+}
 
 for arch in "${archs[@]}"; do
     case ${arch#macos-} in
@@ -66,10 +98,24 @@ for arch in "${archs[@]}"; do
         link=(-- -C "link-arg=-B$sysroot/lib/rustlib/$host/bin/gcc-ld" -C "link-args=-fuse-ld=lld -Wl,--icf=all")
     fi
     if sha=$(git rev-parse --short=9 HEAD 2>/dev/null); then export RUSD_GIT_SHA=$sha; fi
-    "${build[@]}" --profile shipped --locked --bin rusd --target "$target" ${link[@]+"${link[@]}"}
     out=target/package/$arch
     mkdir -p "$out"
     built=${CARGO_TARGET_DIR:-target}/$target/shipped/rusd
+    profile=$PWD/$out/rusd.profdata
+    if [[ $arch = macos-* || ${build[*]} = *zigbuild || ${PGO_PROFILE:-} = none ]]; then
+        echo "package-build: $arch is built without profile-guided optimization"
+        rm -f "$profile"
+        compile ""
+    else
+        [ -x "$profdata" ] || { echo "package-build: first run: rustup component add llvm-tools" >&2; exit 1; }
+        if [ -z "${PGO_PROFILE:-}" ]; then
+            train
+        elif [ ! "$PGO_PROFILE" -ef "$profile" ]; then
+            cp "$PGO_PROFILE" "$profile"
+        fi
+        compile "'-Cprofile-use=$profile'"
+        check_profile_was_used
+    fi
     if [[ $arch = macos-* ]]; then
         cp "$built" "$out/rusd"
         continue

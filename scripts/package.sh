@@ -8,7 +8,8 @@
 #
 #   rusd-vVERSION-CPU-unknown-linux-musl.tar.gz   the binary, with links under etcd's names
 #   ...-debug.tar.gz                              rusd.debug, to be unpacked beside it: symbols
-#                                                 and line numbers for backtraces and profiles
+#                                                 and line numbers for backtraces and profiles;
+#                                                 rusd.profdata, which reproduces the build
 #   rusd-vVERSION-CPU-apple-darwin.tar.gz         the binary and links for macOS
 #   rusd_VERSION_ARCH.deb, rusd-dbgsym_...        for Debian and Ubuntu
 #   rusd-VERSION-image.tar                        multi-architecture container image (OCI)
@@ -17,7 +18,7 @@
 #   rusd-VERSION-ARCH.cdx.json                    software bill of materials (CycloneDX)
 #   SHA256SUMS
 #
-# Needs dpkg-deb and jq. The output is reproducible: the same commit gives the same files.
+# Needs dpkg-deb and jq. The output is reproducible: the same binaries give the same files.
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
 archs=("$@")
@@ -62,6 +63,7 @@ for arch in "${archs[@]}"; do
         rm -r "${work:?}/$name"
         mkdir "$work/$name"
         cp "$program.debug" "$work/$name"
+        [ ! -e "$program.profdata" ] || cp "$program.profdata" "$work/$name"
         pack "$name-debug.tar.gz" "$name"
     fi
     [[ $arch != macos-* ]] || continue

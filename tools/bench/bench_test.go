@@ -38,7 +38,7 @@ func TestSelection(t *testing.T) {
 	if err := validateSelection([]string{"put", "nothing-like-this"}); err == nil {
 		t.Error("a name that selects nothing is a mistake")
 	}
-	for _, set := range []string{quickWorkloads, smokeWorkloads, strings.Join(report.PublishedWorkloads(), ",")} {
+	for _, set := range []string{quickWorkloads, smokeWorkloads, trainedWorkloads, strings.Join(report.PublishedWorkloads(), ",")} {
 		if err := validateSelection(strings.Split(set, ",")); err != nil {
 			t.Error(err)
 		}

@@ -39,7 +39,7 @@ type options struct {
 	rounds, pods, keys                                                  int
 	seed                                                                uint64
 	scale, encrypted                                                    float64
-	list, render, publish, quick, smoke, rusdOnly, bumpRevision         bool
+	list, render, publish, quick, smoke, train, rusdOnly, bumpRevision  bool
 }
 
 func parse(args []string) (options, error) {
@@ -68,6 +68,7 @@ func parse(args []string) (options, error) {
 	f.StringVar(&o.micro, "micro", "", "print criterion's results from this directory without measuring")
 	f.BoolVar(&o.quick, "quick", false, "one round of the main workloads, with fewer operations: less than three minutes")
 	f.BoolVar(&o.smoke, "smoke", false, "smoke test: a few operations of each kind, takes seconds")
+	f.BoolVar(&o.train, "train", false, "exercise an instrumented rusd for profile-guided optimization; the figures mean nothing")
 	if err := f.Parse(args); err != nil {
 		return o, err
 	}
@@ -88,6 +89,10 @@ func parse(args []string) (options, error) {
 	}
 	if o.smoke {
 		preset(0.005, smokeWorkloads)
+	}
+	if o.train {
+		o.rusdOnly = true
+		preset(0.15, trainedWorkloads)
 	}
 	if f.NArg() > 0 {
 		return o, fmt.Errorf("unexpected %q", f.Arg(0))
@@ -245,7 +250,7 @@ func newEnv(o options, only []string) (*Env, error) {
 	}
 	stamp.Machine.SyncMs, stamp.Machine.Disk = ms(sync), proc.Disk(dir)
 	return &Env{
-		Servers: servers, Publish: o.publish, Keys: o.keys,
+		Servers: servers, Publish: o.publish, Train: o.train, Keys: o.keys,
 		MinIO: o.minio, Self: self, Dir: dir, Rounds: o.rounds, Scale: o.scale, Only: only, Stamp: stamp, Reasons: reasons,
 		Etcdutl: filepath.Join(filepath.Dir(o.etcd), "etcdutl"), Seed: o.seed, Pods: o.pods, Encrypted: o.encrypted, BumpRevision: o.bumpRevision,
 	}, nil

@@ -23,6 +23,7 @@ type Env struct {
 	Keys    int
 	Rounds  int
 	Publish bool
+	Train   bool // servers are stopped cleanly, since only then do they write their profiles
 	Scale   float64
 	Only    []string          // empty: all workloads
 	Quiet   bool              // prints nothing
@@ -276,6 +277,11 @@ func (env *Env) runGroup(ctx context.Context, s Scenario, group []proc.Server, t
 			}
 			outcomes = append(outcomes, outcome{w.ID, group[i].Name, sample, nil})
 			env.logf("  %-21s %-6s %5.1f s  %s", w.ID, group[i].Name, time.Since(begin).Seconds(), sample.Brief())
+		}
+	}
+	if r := rounds[0]; env.Train && r.cluster != nil {
+		if err := r.cluster.Stop(ctx); err != nil {
+			outcomes = append(outcomes, outcome{workload: s.Workloads[0].ID, server: r.server.Name, err: err})
 		}
 	}
 	return outcomes

@@ -15,6 +15,9 @@ func scenarios() []Scenario {
 const (
 	quickWorkloads = "put-polite,put-64,put-64-cost,put-1000,range-l-64,range-l-64-cost,range-s-64,txn-put," +
 		"3m-put-64,3m-range-l-64,empty-start,fanout-one-key,keep-alive-64"
+	// The compiler optimizes for size what these do not run.
+	trainedWorkloads = quickWorkloads + ",k8s-1m,k8s-steady,k8s-burst,k8s-3m,incompressible,tls-put-64,auth-range-l-64," +
+		"lease-expiry,watch-catch-up,fill,restart,list-whole,list-stream,list-pages,snapshot-save,snapshot-restore,compact,join"
 	smokeWorkloads = "k8s-1m,incompressible,idle-connections,put-polite,put-64,range-l-64-cost," +
 		"txn-mixed,usual-lists,restart,list,tls-put-64,auth-put-64,overload-1m-small-fast,keys-compact,keys-list-50,large-load"
 )
