@@ -10,7 +10,7 @@
 #
 # Needs `rustup target add x86_64-unknown-linux-musl aarch64-unknown-linux-musl`. C code (jemalloc,
 # aws-lc) is compiled by musl-gcc (Debian's musl-tools) for the host architecture, and by zig when
-# cross-compiling (`pip install ziglang cargo-zigbuild`). Each takes twenty minutes on two cores;
+# cross-compiling (`pip install ziglang cargo-zigbuild`). A build takes 15 minutes on two cores;
 # CARGO_BUILD_BUILD_DIR sets the directory for intermediate files.
 #
 # The Linux binary for the host architecture is built twice, for profile-guided optimization (PGO).

@@ -259,8 +259,8 @@ impl Segments {
             >= Some(if table.is_last_full(smallest) { smallest / 8 } else { smallest })
     }
 
-    /// Makes the records and names durable. After an error the segments must not be used again, because the
-    /// kernel reports it only once.
+    /// Makes the records and names durable. After an error the segments must not be used again,
+    /// because the kernel reports it only once.
     pub fn sync(&self) -> Result<(), StorageError> {
         let mut table = self.table.lock();
         let directory = table.unsynced_directory.take();
