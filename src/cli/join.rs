@@ -36,7 +36,6 @@ use rusd_transport::tls::{Connector, Settings};
 use std::collections::BTreeSet;
 use std::fs;
 use std::io::ErrorKind;
-use std::net::{TcpStream, ToSocketAddrs};
 use std::os::unix::fs::DirBuilderExt;
 use std::path::Path;
 use std::process::ExitCode;
@@ -545,12 +544,19 @@ enum Reachability {
 }
 
 fn probe(url: &str) -> Reachability {
-    let Ok(mut all) = host_and_port(url).to_socket_addrs() else { return Reachability::Unresolved };
-    if all.any(|address| TcpStream::connect_timeout(&address, CONNECT_TIMEOUT).is_ok()) {
-        Reachability::Listening
-    } else {
-        Reachability::Unreachable
-    }
+    let Some((host, _)) = host_and_port(url).rsplit_once(':') else {
+        return Reachability::Unresolved;
+    };
+    Handle::current().block_on(async {
+        // The timeout is for connecting. A lookup ends by itself, and its result is reused.
+        if rusd_transport::dns::addresses(host.trim_matches(['[', ']'])).await.is_err() {
+            Reachability::Unresolved
+        } else if rusd_transport::port_is_open(&[url.to_owned()], CONNECT_TIMEOUT).await {
+            Reachability::Listening
+        } else {
+            Reachability::Unreachable
+        }
+    })
 }
 
 fn host_and_port(url: &str) -> &str {

@@ -14,7 +14,6 @@ use rusd_config::{Config, Flags, urls};
 use rusd_ctl::EtcdQuota;
 use rusd_gocompat::quote;
 use std::error::Error;
-use std::net::TcpStream;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -92,10 +91,18 @@ fn is_running(newest: Cut) -> bool {
     newest.time_ms > now_ms() - RUNNING_MS
 }
 
-fn is_listening(peer_url: &str) -> bool {
-    let addresses = url::Url::parse(peer_url).ok().and_then(|url| url.socket_addrs(|| None).ok());
-    let accepts = |address| TcpStream::connect_timeout(address, CONNECT_TIMEOUT).is_ok();
-    addresses.iter().flatten().any(accepts)
+fn is_listening(peer_urls: &[String]) -> bool {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
+    let probe = async {
+        while !rusd_transport::port_is_open(peer_urls, CONNECT_TIMEOUT).await {
+            // An attempt that has only waited for DNS shows nothing.
+            if rusd_transport::slow_lookup(peer_urls).is_none() {
+                return false;
+            }
+        }
+        true
+    };
+    runtime.is_ok_and(|runtime| runtime.block_on(probe))
 }
 
 impl Chosen {
@@ -189,7 +196,7 @@ impl Chosen {
         let saved = state.image.members.iter().map(|member| (&member.name, &member.peer_urls));
         given
             .chain(saved.filter(|_| !self.has_other_members))
-            .any(|(name, urls)| *name != config.name && urls.iter().any(|url| is_listening(url)))
+            .any(|(name, urls)| *name != config.name && is_listening(urls))
     }
 
     /// Downloads the point for a member, with temporary files in `scratch`.

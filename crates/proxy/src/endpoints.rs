@@ -5,7 +5,6 @@ use rusd_gocompat::quote;
 use rusd_transport::dns::{self, LookupError, Server};
 use std::path::PathBuf;
 use std::time::Duration;
-use tokio::net::TcpStream;
 
 /// Timeout for validating a discovered endpoint.
 const DIAL_TIMEOUT: Duration = Duration::from_secs(5);
@@ -120,8 +119,7 @@ async fn check_endpoint(url: &str, server: &Server) -> Result<(), String> {
     if !url.starts_with("https:") {
         return Err(format!("{} is insecure", quote(url)));
     }
-    let connecting =
-        async { TcpStream::connect(&dns::resolve(&server.host, server.port).await?[..]).await };
+    let connecting = rusd_transport::connect_tcp(&server.host, server.port);
     let failed = |why: &str| format!("{} failed to dial ({why})", quote(url));
     match tokio::time::timeout(DIAL_TIMEOUT, connecting).await {
         Ok(Ok(_)) => Ok(()),

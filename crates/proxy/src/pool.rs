@@ -4,7 +4,7 @@
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use rand::RngExt;
-use rusd_transport::dns::{self, Server};
+use rusd_transport::dns::Server;
 use socket2::{SockRef, TcpKeepalive};
 use std::fmt;
 use std::io;
@@ -140,8 +140,7 @@ impl EndpointPool {
 }
 
 async fn connect(server: &Server) -> io::Result<TcpStream> {
-    let connecting =
-        async { TcpStream::connect(&dns::resolve(&server.host, server.port).await?[..]).await };
+    let connecting = rusd_transport::connect_tcp(&server.host, server.port);
     let stream = tokio::time::timeout(CONNECT_TIMEOUT, connecting)
         .await
         .unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()))?;

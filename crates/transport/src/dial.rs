@@ -1,18 +1,18 @@
 //! Outbound connections: dials a member's URLs in order, over TCP or a Unix socket, with TLS where
 //! the scheme asks for it.
 
-use crate::dns;
 use crate::proxy::ForwardProxy;
 use crate::stream::{Address, RemotePeer, Socket, Stream, UNBUFFERED};
 use crate::target::{Destination, Target, target};
 use crate::tls::{Connector, Settings};
+use crate::{dns, tcp};
 use futures::future::BoxFuture;
 use std::io;
 use std::net::IpAddr;
 use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 use tokio::io::BufReader;
-use tokio::net::{TcpSocket, TcpStream, UnixStream};
+use tokio::net::{TcpStream, UnixStream};
 
 /// Default connect timeout per URL while others are left to try; see
 /// [`Dialer::with_connect_timeout`]. A firewall may silently drop the packets.
@@ -29,6 +29,7 @@ pub struct Dialer {
     server_name: Option<Arc<str>>,
     proxy: Option<Arc<ForwardProxy>>,
     is_client: bool,
+    skipped: usize,
 }
 
 /// TLS for dialers without their own settings. It uses the system's trust store.
@@ -72,6 +73,13 @@ impl Dialer {
         Self { is_client: true, ..self }
     }
 
+    /// Begins with another URL and address for each value of `skipped`, and tries the skipped ones
+    /// last. A caller counts it up when a connection has led to the wrong server, because that
+    /// server would otherwise win again.
+    pub fn skipping(self, skipped: usize) -> Self {
+        Self { skipped, ..self }
+    }
+
     /// Connects to the first of these URLs that accepts a connection. Only `https://` gets TLS.
     ///
     /// # Errors
@@ -82,15 +90,17 @@ impl Dialer {
 
     async fn dial_in_order(&self, urls: &[String]) -> io::Result<Stream> {
         let is_unix_tls = |url: &str| self.is_client && url.starts_with("unixs:");
-        let targets: Vec<Target> = urls
+        let mut targets: Vec<Target> = urls
             .iter()
             .filter_map(|url| {
                 target(url).map(|target| Target { tls: target.tls || is_unix_tls(url), ..target })
             })
             .collect();
         let mut last = io::Error::new(io::ErrorKind::AddrNotAvailable, "no peer URL");
-        for (left, target) in (0..targets.len()).rev().zip(targets) {
-            let connecting = self.connect(target);
+        let count = targets.len().max(1);
+        targets.rotate_left(self.skipped % count);
+        for (left, target) in (0..count).rev().zip(targets) {
+            let connecting = self.connect(target, self.skipped / count);
             let outcome = match left {
                 // The last URL has no timeout here, because the caller has one for the whole call.
                 0 => connecting.await,
@@ -127,16 +137,17 @@ impl Dialer {
         })
     }
 
-    async fn connect(&self, Target { destination: place, tls }: Target) -> io::Result<Stream> {
+    async fn connect(
+        &self,
+        Target { destination: place, tls }: Target,
+        skipped_addresses: usize,
+    ) -> io::Result<Stream> {
         let (socket, address, host) = match place {
             Destination::Tcp(host, port) => {
                 let proxy = self.proxy.as_ref().filter(|proxy| proxy.applies_to(&host, port));
-                let stream = match (proxy, self.from) {
-                    (Some(proxy), _) => proxy.tunnel(&host, port).await?,
-                    (None, Some(from)) => connect_from(from, &host, port).await?,
-                    (None, None) => {
-                        TcpStream::connect(&dns::resolve(&host, port).await?[..]).await?
-                    }
+                let stream = match proxy {
+                    Some(proxy) => proxy.tunnel(&host, port).await?,
+                    None => tcp::connect(&host, port, self.from, skipped_addresses).await?,
                 };
                 stream.set_nodelay(true)?;
                 let address = Address::Tcp(stream.peer_addr()?);
@@ -167,22 +178,12 @@ impl Dialer {
     }
 }
 
-async fn connect_from(from: IpAddr, host: &str, port: u16) -> io::Result<TcpStream> {
-    let mut last = io::Error::new(
-        io::ErrorKind::AddrNotAvailable,
-        format!("{host} can't be reached from {from}"),
-    );
-    for to in
-        dns::resolve(host, port).await?.into_iter().filter(|to| to.is_ipv4() == from.is_ipv4())
-    {
-        let socket = if to.is_ipv4() { TcpSocket::new_v4()? } else { TcpSocket::new_v6()? };
-        socket.bind((from, 0).into())?;
-        match socket.connect(to).await {
-            Ok(stream) => return Ok(stream),
-            Err(error) => last = error,
-        }
-    }
-    Err(last)
+/// Explains a timeout of a dial to these URLs, if a lookup of one of their names is still running.
+pub fn slow_lookup(urls: &[String]) -> Option<String> {
+    urls.iter().find_map(|url| match target(url)?.destination {
+        Destination::Tcp(host, _) => dns::slow_lookup(&host),
+        Destination::Unix(_) => None,
+    })
 }
 
 /// Whether every address of these URLs refuses a connection within `timeout`: the host is up, and
@@ -196,11 +197,12 @@ pub async fn port_is_closed(urls: &[String], timeout: Duration) -> bool {
                 Some(Destination::Unix(path)) => refuses(UnixStream::connect(path), timeout).await,
                 Some(Destination::Tcp(host, port)) => {
                     let Ok(Ok(found)) =
-                        tokio::time::timeout(timeout, tokio::net::lookup_host((host, port))).await
+                        tokio::time::timeout(timeout, dns::resolve(&host, port)).await
                     else {
                         return false;
                     };
                     let each: Vec<_> = found
+                        .into_iter()
                         .map(|address| refuses(TcpStream::connect(address), timeout))
                         .collect();
                     !each.is_empty()
@@ -224,7 +226,7 @@ pub async fn port_is_open(urls: &[String], timeout: Duration) -> bool {
                     None => false,
                     Some(Destination::Unix(path)) => UnixStream::connect(path).await.is_ok(),
                     Some(Destination::Tcp(host, port)) => {
-                        TcpStream::connect((host, port)).await.is_ok()
+                        tcp::connect_tcp(&host, port).await.is_ok()
                     }
                 }
             };
@@ -297,6 +299,20 @@ mod tests {
         let (dialled, accepted) =
             (Dialer::default().from_address(Some(from)).dial(&urls).await, open.accept().await);
         assert_eq!((dialled.is_ok(), accepted.expect("a connection").1.ip()), (true, from));
+    }
+
+    #[tokio::test]
+    async fn each_url_comes_first_in_turn() {
+        let mut listeners = Vec::new();
+        for _ in 0..2 {
+            listeners.push(tokio::net::TcpListener::bind("127.0.0.1:0").await.expect("a port"));
+        }
+        let addresses: Vec<_> = listeners.iter().flat_map(|it| it.local_addr()).collect();
+        let urls: Vec<_> = addresses.iter().map(|address| format!("http://{address}")).collect();
+        for skipped in 0..3 {
+            let stream = Dialer::default().skipping(skipped).dial(&urls).await.expect("it listens");
+            assert_eq!(stream.remote().address, Address::Tcp(addresses[skipped % 2]));
+        }
     }
 
     /// A server that accepts and never responds, like one behind a broken load balancer, costs only

@@ -20,12 +20,14 @@ mod port;
 mod proxy;
 mod stream;
 mod target;
+mod tcp;
 pub mod tls;
 
 pub use cork::Cork;
-pub use dial::{Dialer, port_is_closed, port_is_open};
+pub use dial::{Dialer, port_is_closed, port_is_open, slow_lookup};
 pub use dial_error::DialError;
 pub use port::{AcceptedConnection, Listener, Port};
 pub use proxy::ForwardProxy;
 pub use stream::{Address, RejectedConnection, RemotePeer, Stream};
 pub use target::socket_file;
+pub use tcp::connect_tcp;

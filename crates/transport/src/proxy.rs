@@ -1,7 +1,7 @@
 //! Forward proxies for clients: tunnels by HTTP `CONNECT`, chosen by `HTTPS_PROXY` and `NO_PROXY`
 //! as in Go's gRPC. That proxy applies to plaintext endpoints too.
 
-use crate::{DialError, dns};
+use crate::{DialError, connect_tcp};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use percent_encoding::percent_decode_str;
@@ -88,8 +88,7 @@ impl ForwardProxy {
         if !host.chars().all(|char| char.is_ascii_graphic()) {
             return Err(io::Error::other(format!("invalid host {host:?}")));
         }
-        let mut stream =
-            TcpStream::connect(&dns::resolve(&self.host, self.port).await?[..]).await?;
+        let mut stream = connect_tcp(&self.host, self.port).await?;
         let to = authority(host, port);
         let login = match self.authorization() {
             Some(login) => format!("Proxy-Authorization: {login}\r\n"),

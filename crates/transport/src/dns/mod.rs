@@ -1,23 +1,31 @@
 //! DNS: host lookups, and the SRV and PTR lookups that the system resolver does not offer.
 //!
-//! A minimal stub resolver, configured by `/etc/resolv.conf`, without a cache or DNSSEC: a process
+//! A minimal stub resolver, configured by `/etc/resolv.conf`, without DNSSEC: a process
 //! makes only a few queries. Errors use Go's wording, because they appear in etcd's messages.
 
 mod config;
+pub(crate) mod lookups;
 mod message;
 
 use crate::{DialError, go_errors};
 use config::ResolvConf;
 use dns_lookup::{AddrInfoHints, LookupErrorKind, SockType, getaddrinfo};
+use lookups::{Lookups, Reply as LookupReply};
 use message::{Query, Reply};
 use simple_dns::TYPE;
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::time::{Duration, Instant};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpStream, UdpSocket};
 
 /// Names that are known without DNS.
 const HOSTS: &str = "/etc/hosts";
+/// A lookup that takes this long is reported. A name server that works needs milliseconds.
+const SLOW_LOOKUP: Duration = Duration::from_millis(900);
+
+/// The lookups of host names. They belong to the process, as the system resolver does.
+static HOST_LOOKUPS: Lookups<String, Vec<SocketAddr>, DialError> = Lookups::new();
 
 /// A server of a service, as an SRV record names it.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -136,7 +144,8 @@ async fn over_tcp(server: SocketAddr, query: &Query) -> io::Result<Reply> {
     Ok(query.reply(&response).unwrap_or(Reply::Misbehaving))
 }
 
-/// Resolves a host with the system resolver.
+/// Resolves a host with the system resolver. The lookup goes on if the caller gives up, so that the
+/// next call gets its result.
 ///
 /// # Errors
 /// The system finds no such host.
@@ -155,19 +164,40 @@ pub async fn resolve(host: &str, port: u16) -> io::Result<Vec<SocketAddr>> {
     if let Ok(address) = host.parse::<IpAddr>() {
         return Ok(vec![(address, port).into()]);
     }
-    let host = host.to_owned();
-    tokio::task::spawn_blocking(move || resolve_blocking(&host, port)).await?
+    let start = |reply: LookupReply<_, _>| {
+        let host = host.to_owned();
+        tokio::task::spawn_blocking(move || reply.send(resolve_blocking(&host)));
+    };
+    let found = HOST_LOOKUPS.get(host.to_owned(), start).await;
+    let mut found = found.ok_or(io::ErrorKind::Interrupted)?.map_err(io::Error::other)?;
+    for address in &mut found {
+        address.set_port(port);
+    }
+    Ok(found)
 }
 
 /// The standard library would hide the resolver's error code.
-fn resolve_blocking(host: &str, port: u16) -> io::Result<Vec<SocketAddr>> {
+fn resolve_blocking(host: &str) -> Result<Vec<SocketAddr>, DialError> {
     let hints = AddrInfoHints { socktype: SockType::Stream.into(), ..AddrInfoHints::default() };
-    let found = getaddrinfo(Some(host), Some(&port.to_string()), Some(hints)).map_err(|error| {
+    let began = Instant::now();
+    let found = getaddrinfo(Some(host), None, Some(hints));
+    if began.elapsed() >= SLOW_LOOKUP {
+        tracing::warn!(host, took = ?began.elapsed(), "slow DNS lookup; check the name servers");
+    }
+    let found = found.map_err(|error| {
         let is_temporary = matches!(error.kind(), LookupErrorKind::Again);
-        let text = io::Error::from(error).to_string();
-        io::Error::other(DialError::Lookup { text, is_temporary })
+        DialError::Lookup { text: io::Error::from(error).to_string(), is_temporary }
     })?;
-    found.map(|info| info.map(|info| info.sockaddr)).collect()
+    // An entry is an error only if its address is neither IPv4 nor IPv6.
+    Ok(found.flatten().map(|info| info.sockaddr).collect())
+}
+
+/// Describes the lookup of this host, if one has been running for long.
+pub(crate) fn slow_lookup(host: &str) -> Option<String> {
+    let waited = HOST_LOOKUPS.running_for(&host.to_owned()).filter(|it| *it >= SLOW_LOOKUP)?;
+    Some(format!(
+        "the DNS lookup of {host} has not returned after {waited:.0?}; check the name servers"
+    ))
 }
 
 /// Finds the addresses of a name in the text of `/etc/hosts`: an address and its
@@ -246,7 +276,6 @@ pub async fn address(host: &str, port: u16) -> Result<SocketAddr, LookupError> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use std::time::Duration;
 
     /// Answers over UDP and TCP on one port, as a DNS server does. `response` gets the query and
     /// whether it came over TCP.

@@ -3,13 +3,18 @@
 //! etcd requires this of peers, so that a stolen certificate is useless elsewhere. An IP SAN with
 //! the address is enough. Otherwise the DNS SANs count: the address's reverse lookup must give one
 //! of them, or one of them must resolve to it. All lookups run concurrently, and the first match is
-//! enough. The handshake's timeout applies.
+//! enough. The handshake's timeout applies. A slow check serves the peer's next connection too,
+//! because the peer may have given up on the first.
 
 use super::x509::Certificate;
 use crate::dns;
+use crate::dns::lookups::{Lookups, Reply};
 use futures::FutureExt;
 use futures::stream::{FuturesUnordered, StreamExt};
 use std::net::IpAddr;
+
+/// The checks of a source address against the host names of a certificate.
+static CHECKS: Lookups<(IpAddr, Vec<String>), (), ()> = Lookups::new();
 
 /// Checks the certificate of a connection from `from`. The error message is Go's.
 pub(super) async fn check(certificate: &Certificate, from: IpAddr) -> Result<(), String> {
@@ -22,12 +27,25 @@ pub(super) async fn check(certificate: &Certificate, from: IpAddr) -> Result<(),
         let valid: Vec<String> = addresses.iter().map(ToString::to_string).collect();
         return Err(format!("x509: certificate is valid for {}, not {from}", valid.join(", ")));
     }
+    let start = |reply: Reply<(), ()>| {
+        let hosts = hosts.clone();
+        tokio::spawn(
+            async move { reply.send(has_name(from, &hosts).await.then_some(()).ok_or(())) },
+        );
+    };
+    match CHECKS.get((from, hosts.clone()), start).await {
+        Some(Ok(())) => Ok(()),
+        _ => Err(format!("tls: \"{from}\" does not match any of DNSNames {hosts:?}")),
+    }
+}
+
+/// Whether DNS connects the address with one of the hosts.
+async fn has_name(from: IpAddr, hosts: &[String]) -> bool {
     let resolves_to_remote = |host: &String| {
-        let lookup = tokio::net::lookup_host((host.clone(), 0));
+        let host = host.clone();
         async move {
-            lookup
-                .await
-                .is_ok_and(|mut found| found.any(|address| address.ip().to_canonical() == from))
+            let found = dns::resolve(&host, 0).await.unwrap_or_default();
+            found.iter().any(|address| address.ip().to_canonical() == from)
         }
         .boxed()
     };
@@ -45,10 +63,10 @@ pub(super) async fn check(certificate: &Certificate, from: IpAddr) -> Result<(),
     // One hanging lookup must not keep out a member that another name admits.
     while let Some(matches) = lookups.next().await {
         if matches {
-            return Ok(());
+            return true;
         }
     }
-    Err(format!("tls: \"{from}\" does not match any of DNSNames {hosts:?}"))
+    false
 }
 
 /// Whether the name matches one of the hosts. Here a wildcard matches any number of labels, as in
