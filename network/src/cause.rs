@@ -2,6 +2,7 @@
 
 use crate::call::CallError;
 use crate::peer_admission;
+use rusd_transport::DialError;
 use std::error::Error;
 use tonic::Status;
 
@@ -16,6 +17,12 @@ pub fn cause(error: &CallError) -> String {
 pub(crate) fn of_status(status: &Status) -> String {
     if peer_admission::parse_rejection(status).is_some() {
         return format!("it rejects this member: {}", status.message());
+    }
+    let mut causes = std::iter::successors(status.source(), |&error| error.source());
+    if let Some(lookup @ DialError::Lookup { .. }) =
+        causes.find_map(|it| DialError::of(it.downcast_ref()?))
+    {
+        return format!("its name doesn't resolve in DNS ({lookup})");
     }
     status.source().map_or_else(|| status.message().to_owned(), innermost)
 }

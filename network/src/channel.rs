@@ -5,9 +5,11 @@ use crate::codec::{self, Malformed};
 use crate::common_log::CommonLog;
 use crate::conflicts::Conflicts;
 use crate::contact::ElectionContact;
-use crate::membership::{Acknowledged, FencingReason, MemberBinding, Rejection, Rejections};
+use crate::membership::{
+    Acknowledged, FencingReason, MemberBinding, Rejection, Rejections, Verdict,
+};
 use crate::peer_admission::{self, Fenced};
-use crate::route::{self, Closer, Route};
+use crate::route::{self, Closer, Redial, Route};
 use crate::timeouts::Timeouts;
 use crate::transfer::InterruptedSends;
 use crate::{Caller, MembershipView, PeerMetrics, caller, checksum};
@@ -222,15 +224,17 @@ impl PeerLinks {
         }
         // A connection's tasks run on the runtime that created it.
         let _entered = (purpose == TrafficClass::Read).then(|| self.client_runtime.enter());
+        let redial = Arc::<Redial>::default();
         let dialed = route::connect(
             self.dialer.clone(),
             urls.clone(),
             purpose,
             self.timeouts,
             self.closer(id, purpose),
+            redial.clone(),
             self.metrics(id),
         );
-        let route = Arc::new(Route::new(urls, dialed));
+        let route = Arc::new(Route::new(urls, dialed, redial));
         open.insert((id, purpose), route.clone());
         Ok(route)
     }
@@ -272,6 +276,21 @@ impl PeerLinks {
             && matches!(status.code(), DataLoss | Unauthenticated | Internal | Unknown | Cancelled)
         {
             self.reconnect(id, class);
+        }
+    }
+
+    /// Handles the error response to a ping. If another server than the member has sent it, the
+    /// connection is closed. It would work for ever, although DNS may be right again by now.
+    pub(crate) fn leave_wrong_server(&self, id: u64, class: TrafficClass, status: &tonic::Status) {
+        let is_wrong = match peer_admission::parse_rejection(status) {
+            Some(Rejection { verdict: Verdict::WrongTarget | Verdict::OtherCluster, .. }) => true,
+            // An older release sends 0 for its ID.
+            Some(rejection) => ![0, id].contains(&rejection.member_id),
+            // A status without a source is a response, and a member answers every ping.
+            None => std::error::Error::source(status).is_none(),
+        };
+        if is_wrong && let Ok(route) = self.route(id, class) {
+            route.redial.leave_wrong_server();
         }
     }
 

@@ -211,6 +211,9 @@ impl Liveness {
             )
             .await;
         metrics.outcome(answer.is_ok());
+        if let Err(CallError::Failed(status)) = &answer {
+            self.links.leave_wrong_server(id, TrafficClass::Heartbeat, status);
+        }
         let answer = answer?;
         self.links.set_rejection(id, None);
         self.links.conflicts.resolve(id);
@@ -227,6 +230,10 @@ impl Liveness {
         answer: Result<&PingResponse, &CallError>,
         round_trip: Duration,
     ) -> bool {
+        let failure = answer.err().map(|error| {
+            rusd_transport::slow_lookup(&self.links.table.to_dial(id))
+                .unwrap_or_else(|| cause(error))
+        });
         let mut peers = self.peers.lock();
         let Some(peer) = peers.get_mut(&id).filter(|peer| Arc::ptr_eq(&peer.ping_now, ping_now))
         else {
@@ -255,15 +262,15 @@ impl Liveness {
             }
         });
         let since = peer.gone.as_ref().map_or_else(Instant::now, |gone| gone.since);
-        peer.gone = answer.err().map(|error| UnreachablePeer { since, cause: cause(error) });
+        peer.gone = failure.clone().map(|cause| UnreachablePeer { since, cause });
         let state_changed = before.is_some() != peer.seen.is_some();
         peer.is_unchecked = answer.map_or(peer.is_unchecked, |answer| answer.inflow.is_none());
         self.count_unchecked(&peers);
         drop(peers);
         if state_changed {
             let peer_id = format!("{id:x}");
-            match answer {
-                Ok(_) => {
+            match failure {
+                None => {
                     tracing::info!(peer_id, "peer became active");
                     // Bitnami's entrypoint waits for this line of etcd's.
                     tracing::info!(
@@ -271,9 +278,9 @@ impl Liveness {
                         "established TCP streaming connection with remote peer"
                     );
                 }
-                Err(error) => tracing::warn!(
+                Some(error) => tracing::warn!(
                     peer_id,
-                    error = cause(error),
+                    error,
                     "peer became inactive (message send to peer failed)"
                 ),
             }

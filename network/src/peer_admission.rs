@@ -26,7 +26,11 @@ const REJECTIONS: [(Verdict, &str, &str); 9] = [
         "the two members' data belong to different incarnations of this cluster",
     ),
     (Verdict::OtherVersion, "version", "no peer protocol version in common"),
-    (Verdict::WrongTarget, "target", "the call was meant for another member"),
+    (
+        Verdict::WrongTarget,
+        "target",
+        "the call was meant for another member; DNS may have a stale record",
+    ),
     (Verdict::Myself, "myself", "the caller claims to be the called member"),
     (Verdict::Stranger, "stranger", "not a member of this cluster"),
 ];

@@ -15,6 +15,7 @@ use rusd_transport::limits::{
 use rusd_transport::{Cork, Dialer};
 use std::io;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 use tonic::transport::{Channel, Endpoint, Uri};
@@ -47,11 +48,28 @@ impl TrafficClass {
         [Self::Append, Self::Heartbeat, Self::Read, Self::Snapshot, Self::Forward];
 }
 
+/// Lets a route leave a dialed connection that has led to the wrong server.
+#[derive(Default)]
+pub(crate) struct Redial {
+    /// Closes only that connection. The peer's tunnel may be in use meanwhile, and is right.
+    close: Mutex<CancellationToken>,
+    wrong_servers: AtomicUsize,
+}
+
+impl Redial {
+    /// Closes the connection. The next one resolves the names again, and begins at another address.
+    pub fn leave_wrong_server(&self) {
+        self.wrong_servers.fetch_add(1, Relaxed);
+        self.close.lock().cancel();
+    }
+}
+
 /// The ways to reach a peer for one traffic class, while it has these URLs.
 pub(crate) struct Route {
     pub urls: Vec<String>,
     /// Dials the URLs, and reconnects on demand.
     pub dialed: Client,
+    pub redial: Arc<Redial>,
     /// Cancelled when the URLs have changed.
     pub outdated: CancellationToken,
     current: Mutex<(Client, CancellationToken)>,
@@ -62,12 +80,13 @@ pub(crate) struct Route {
 }
 
 impl Route {
-    pub fn new(urls: Vec<String>, dialed: Client) -> Self {
+    pub fn new(urls: Vec<String>, dialed: Client, redial: Arc<Redial>) -> Self {
         let outdated = CancellationToken::new();
         Self {
             urls,
             current: Mutex::new((dialed.clone(), outdated.child_token())),
             dialed,
+            redial,
             outdated,
             offered: Mutex::default(),
             tunnel_closed: watch::Sender::default(),
@@ -144,18 +163,21 @@ pub(crate) fn connect(
     class: TrafficClass,
     timeouts: Timeouts,
     closer: Closer,
+    redial: Arc<Redial>,
     metrics: Arc<PeerMetrics>,
 ) -> Client {
     // This timeout covers all URLs together.
     let timeout = timeouts.stall.saturating_mul(u32::try_from(urls.len()).unwrap_or(u32::MAX));
-    let shared = Arc::new((dialer.with_connect_timeout(timeouts.round_trip), urls, closer));
+    let shared = Arc::new((dialer.with_connect_timeout(timeouts.round_trip), urls, closer, redial));
     let connector = tower::service_fn(move |_: Uri| {
         let shared = shared.clone();
         async move {
-            let (dialer, urls, closer) = &*shared;
+            let (dialer, urls, closer, redial) = &*shared;
+            let dialer = dialer.clone().skipping(redial.wrong_servers.load(Relaxed));
             let stream = dialer.dial(urls).await?;
             stream.fail_when_stalled(timeouts.stall);
-            let close = closer.lock().clone();
+            let close = closer.lock().child_token();
+            *redial.close.lock() = close.clone();
             Ok::<_, io::Error>(TokioIo::new(Cork::new(Closable::new(stream, close))))
         }
     });
@@ -212,6 +234,7 @@ pub(crate) fn to_closed_port() -> Client {
         vec!["http://127.0.0.1:1".into()],
         TrafficClass::Heartbeat,
         Timeouts::default(),
+        Arc::default(),
         Arc::default(),
         Arc::default(),
     )

@@ -30,6 +30,7 @@ use rusd_transport::limits::{
     CONNECTION_WINDOW_BYTES, MAX_CONCURRENT_STREAMS, MAX_ERROR_RESETS, MAX_PEER_FRAME_BYTES,
     MAX_PENDING_RESET_STREAMS, STREAM_WINDOW_BYTES,
 };
+use rusd_transport::slow_lookup;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use tokio::io::AsyncBufReadExt;
@@ -146,9 +147,10 @@ impl RouteTask {
     /// It has no timeout, because it may queue behind data. It fails with the connection.
     async fn ping(&self, client: &Client) -> Result<(), Status> {
         let response = client.clone().ping(self.links.request(self.peer, PingRequest {})).await;
-        response
-            .map(drop)
-            .inspect_err(|status| self.links.reconnect_if_damaged(self.peer, self.class, status))
+        response.map(drop).inspect_err(|status| {
+            self.links.reconnect_if_damaged(self.peer, self.class, status);
+            self.links.leave_wrong_server(self.peer, self.class, status);
+        })
     }
 
     /// Returns once the peer responds on the dialed connection.
@@ -158,7 +160,7 @@ impl RouteTask {
             let error = match timeout(timeouts.stall, self.ping(&route.dialed)).await {
                 Ok(Ok(())) => return,
                 Ok(Err(status)) => of_status(&status),
-                Err(_) => "no response".into(),
+                Err(_) => slow_lookup(&route.urls).unwrap_or_else(|| "no response".into()),
             };
             // The first failure may be that of a peer that is exiting.
             if attempt == 1 && self.links.log_limiter.allow(self.peer, "fallback") {

@@ -263,7 +263,7 @@ async fn non_members_are_rejected() {
         ("Stranger", "not a member of this cluster", Caller { member_id: 0xa3, ..me }),
         (
             "WrongTarget",
-            "the call was meant for another member",
+            "the call was meant for another member; DNS may have a stale record",
             Caller { member_id: 0xa4, target_id: victim ^ 1, ..me },
         ),
         (

@@ -19,7 +19,7 @@ use rusd_network::membership::{Standing, Verdict};
 use rusd_network::tick;
 use rusd_storage::cluster::Origin;
 use rusd_storage::progress::LogBackoff;
-use rusd_transport::{DialError, Dialer, port_is_open};
+use rusd_transport::{DialError, Dialer, port_is_open, slow_lookup};
 use std::io::ErrorKind;
 use std::time::Duration;
 
@@ -122,7 +122,7 @@ fn describe_rejection(verdict: Verdict) -> &'static str {
             "incompatible peer protocol version; upgrade the older member first"
         }
         Verdict::WrongTarget => {
-            "a different member responds there; one of them has the wrong peer URL"
+            "a different member responds there; DNS has a stale record, or a peer URL is wrong"
         }
         Verdict::Myself => "this member itself responds there; two members have the same peer URL",
         Verdict::Stranger | Verdict::Welcome => "it doesn't know this member",
@@ -143,6 +143,7 @@ async fn diagnose(dialer: &Dialer, url: &str, cluster_id: u64) -> String {
         }
         Ok(Ok(_)) => "it responds, but the peer connection is not established yet".into(),
         Ok(Err(error)) => diagnose_error(dialer, url, &error).await,
+        Err(_) if let Some(lookup) = slow_lookup(&[url.to_owned()]) => lookup,
         Err(_) if port_is_open(&[url.to_owned()], CONNECT_TIMEOUT).await => {
             "it accepts connections but does not respond; it may still be starting".into()
         }
@@ -160,7 +161,7 @@ async fn diagnose_error(dialer: &Dialer, url: &str, error: &PeerHttpError) -> St
             DialError::NotTls => "it does not use TLS, but its URL is https".into(),
             DialError::TlsAlert(_) => format!("it rejects this member's certificate ({text})"),
             DialError::Tls(_) => format!("this member rejects its certificate ({text})"),
-            DialError::Lookup { .. } => format!("its name doesn't resolve ({text})"),
+            DialError::Lookup { .. } => format!("its name doesn't resolve in DNS ({text})"),
             DialError::Proxy(_) => text,
         };
     }
@@ -242,7 +243,8 @@ mod tests {
         let nowhere = diagnose(&dialer, "http://nowhere.invalid:1", 10).await;
         // Without DNS the lookup may time out instead.
         assert!(
-            nowhere.starts_with("its name doesn't resolve") || nowhere.starts_with("no response"),
+            nowhere.starts_with("its name doesn't resolve")
+                || nowhere.starts_with("the DNS lookup"),
             "{nowhere}"
         );
     }
