@@ -27,6 +27,7 @@ pub use super::errors::{
     rolled_back, split_brain, wiped,
 };
 pub use super::initial_cluster::{InitialClusterFlags, same_urls};
+use super::initial_cluster::{equal_urls, our_id};
 use crate::discovery::registry::{self, RegistryError};
 use crate::discovery::srv;
 use crate::remote::{self, RemoteCluster, RemoteMember};
@@ -156,11 +157,18 @@ fn reserved_member<'r>(
         .iter()
         .find(|initial| initial.id == stored.member_id)
         .map_or(&[][..], |own| &own.peer_urls);
+    // URLs that literally belong to another initial member are not ours, whatever a stale DNS
+    // record says.
+    let has_our_urls = |member: &RemoteMember| {
+        let mut others = stored.founders.iter().filter(|initial| initial.id != stored.member_id);
+        !others.any(|other| equal_urls(&other.peer_urls, &member.peer_urls))
+            && same_urls(&member.peer_urls, own)
+    };
     let is_reserved = |member: &&RemoteMember| {
         member.id != stored.member_id
             && member.name.is_empty()
             && !has_started(member)
-            && same_urls(&member.peer_urls, own)
+            && has_our_urls(member)
     };
     let running = || remotes.iter().filter(|remote| remote.members.iter().any(has_started));
     let reserved =
@@ -178,8 +186,7 @@ fn reserved_member<'r>(
             .flat_map(|remote| &remote.members)
             .any(|member| was_bootstrapped_with(member.id, &member.peer_urls, token));
     let is_this = |member: &&RemoteMember| {
-        member.id == id
-            || (reserved.is_none() && has_our_token && same_urls(&member.peer_urls, own))
+        member.id == id || (reserved.is_none() && has_our_token && has_our_urls(member))
     };
     match running()
         .flat_map(|remote| &remote.members)
@@ -321,39 +328,6 @@ fn identity_in(remote: &RemoteCluster, id: u64) -> StoredIdentity {
     };
     let members = remote.members.iter().map(known).collect();
     StoredIdentity::of_running_cluster(id, remote.cluster_id, members)
-}
-
-/// Returns the id under which the cluster knows our URLs. Every member of the cluster must be in
-/// `--initial-cluster` with its own URLs.
-fn our_id(config: &Config, remote: &RemoteCluster) -> Result<u64, BootstrapError> {
-    let peers = || {
-        remote
-            .members
-            .iter()
-            .flat_map(|member| member.peer_urls.clone())
-            .collect::<Vec<_>>()
-            .join(",")
-    };
-    if remote.members.len() != config.initial_cluster.len() {
-        return Err(BootstrapError::CountUnequal(peers()));
-    }
-    let mut ours = None;
-    for member in &remote.members {
-        let unmatched = || BootstrapError::Unmatched {
-            peers: peers(),
-            id: member.id,
-            urls: member.peer_urls.join(" "),
-        };
-        let (name, _) = config
-            .initial_cluster
-            .iter()
-            .find(|(_, urls)| same_urls(&member.peer_urls, urls))
-            .ok_or_else(unmatched)?;
-        if *name == config.name {
-            ours = Some(member.id);
-        }
-    }
-    ours.ok_or_else(|| BootstrapError::NoLocalName(config.name.clone()))
 }
 
 /// Checks that the peers run rusd with a compatible protocol, and that the cluster version is ours

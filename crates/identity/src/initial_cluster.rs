@@ -1,6 +1,7 @@
 //! Validation of the `--initial-cluster` flags, with etcd's order of checks and messages.
 
 use super::errors::BootstrapError;
+use super::remote::RemoteCluster;
 use rusd_config::{Config, urls};
 use std::collections::BTreeSet;
 use std::net::ToSocketAddrs;
@@ -97,10 +98,53 @@ fn difference(advertised: &[String], cluster: &[String]) -> String {
         .map_or_else(String::new, |(ours, theirs)| format!("resolved urls: {ours:?} != {theirs:?}"))
 }
 
+/// Returns the id under which the cluster knows our URLs. Every member of the cluster must be in
+/// `--initial-cluster` with its own URLs.
+pub(crate) fn our_id(config: &Config, remote: &RemoteCluster) -> Result<u64, BootstrapError> {
+    let peers = || {
+        remote
+            .members
+            .iter()
+            .flat_map(|member| member.peer_urls.clone())
+            .collect::<Vec<_>>()
+            .join(",")
+    };
+    if remote.members.len() != config.initial_cluster.len() {
+        return Err(BootstrapError::CountUnequal(peers()));
+    }
+    // A stale record can make two names resolve alike. So DNS decides only among the entries that
+    // no member has literally, and each of those stands for one member.
+    let mut unclaimed: Vec<_> = config.initial_cluster.iter().collect();
+    unclaimed.retain(|(_, urls)| !remote.members.iter().any(|it| equal_urls(&it.peer_urls, urls)));
+    let mut ours = None;
+    for member in &remote.members {
+        let unmatched = || BootstrapError::Unmatched {
+            peers: peers(),
+            id: member.id,
+            urls: member.peer_urls.join(" "),
+        };
+        let literal =
+            config.initial_cluster.iter().find(|(_, urls)| equal_urls(&member.peer_urls, urls));
+        let resolved = || {
+            let at = unclaimed.iter().position(|(_, urls)| same_urls(&member.peer_urls, urls))?;
+            Some(unclaimed.remove(at))
+        };
+        let (name, _) = literal.or_else(resolved).ok_or_else(unmatched)?;
+        if *name == config.name {
+            ours = Some(member.id);
+        }
+    }
+    ours.ok_or_else(|| BootstrapError::NoLocalName(config.name.clone()))
+}
+
+/// Whether two lists have literally the same URLs, in any order.
+pub(crate) fn equal_urls(these: &[String], those: &[String]) -> bool {
+    these.iter().collect::<BTreeSet<_>>() == those.iter().collect::<BTreeSet<_>>()
+}
+
 /// Whether two lists have the same URLs, literally or after DNS resolution.
 pub fn same_urls(these: &[String], those: &[String]) -> bool {
-    let sorted = |urls: &[String]| urls.iter().cloned().collect::<BTreeSet<_>>();
-    if sorted(these) == sorted(those) {
+    if equal_urls(these, those) {
         return true;
     }
     these.len() == those.len()
@@ -120,4 +164,30 @@ fn resolved(list: &[String]) -> Option<BTreeSet<String>> {
         );
     }
     Some(all)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::remote::RemoteMember;
+
+    /// `localhost` resolves to the new member's address, as a stale record would.
+    #[test]
+    fn a_literal_url_counts_before_one_that_resolves_alike() {
+        let arguments = [
+            "--name=new",
+            "--initial-advertise-peer-urls=http://127.0.0.1:1",
+            "--initial-cluster=a=http://localhost:1,new=http://127.0.0.1:1",
+        ];
+        let flags = rusd_config::Flags::read(&arguments.map(String::from), &[]).expect("flags");
+        let config = Config::new(&flags).expect("a config");
+        let member =
+            |id, url: &str| RemoteMember { id, peer_urls: vec![url.into()], ..Default::default() };
+        let mut members = vec![member(1, "http://localhost:1"), member(2, "http://127.0.0.1:1")];
+        for _ in 0..2 {
+            let remote = RemoteCluster { cluster_id: 1, members: members.clone(), protocol: None };
+            assert_eq!(our_id(&config, &remote).ok(), Some(2));
+            members.reverse();
+        }
+    }
 }
