@@ -8,8 +8,10 @@
 //! The window holds what was applied during the last quarter of a timeout. By Little's law an
 //! admitted request then takes about that long, whichever of disk, network and CPU is the limit.
 //!
-//! A burst only waits. Once a request has waited in vain, the lane is overloaded, and refuses at
-//! once what it expects to wait for long.
+//! A burst only waits. But a queue that has not been empty for as long as a request may wait is no
+//! burst: more arrives than the cluster applies. Such a *standing queue* refuses at once what it
+//! could not serve in time. That depends on the present queue alone, and a refusal only shortens
+//! the queue. So no refusal causes another, and an empty queue refuses nothing.
 
 use crate::Error;
 use parking_lot::Mutex;
@@ -31,6 +33,23 @@ const MAX_WINDOW: usize = 32 << 20;
 const WINDOWS_PER_TIMEOUT: u32 = 4;
 /// An admitted request is in memory decoded, encoded and in the log's queue.
 const COPIES: usize = 3;
+/// The share of the request timeout that a small request may wait. The rest is for applying it, so
+/// that a client without a deadline still gets its response within that timeout.
+const SMALL_WAIT_SHARE: f64 = 2.0 / 3.0;
+/// A request leaves the queue this many latencies before its deadline. More than one, because the
+/// next request may be slower than the last.
+const RESERVED_LATENCIES: f64 = 1.5;
+/// The reserve stays within these shares of the timeout. The latency of an idle lane says little
+/// about a full one, and the latency of a stall says nothing about the time after it.
+const MIN_RESERVE_SHARE: f64 = 0.1;
+const MAX_RESERVE_SHARE: f64 = 0.5;
+/// A standing queue admits a request whose expected wait is at most this share of what it may wait.
+/// The rest allows for a rate that varies. It must hold more than a window, or one applied batch
+/// would empty the queue and make the overload look like a new burst.
+const EXPECTED_WAIT_SHARE: f64 = 2.0 / 3.0;
+/// The window of an idle lane shrinks with this power of its slowness. With 1 it would settle at a
+/// latency above its share, because the slowness itself falls with the window.
+const SHRINK_EXPONENT: i32 = 2;
 
 /// The two lanes of a member.
 pub(crate) struct Admission {
@@ -52,13 +71,15 @@ struct Load {
     queued: usize,
     queue: BTreeMap<u64, Queued>,
     next_ticket: u64,
-    /// Applied cost per second, as an exponential average, and when it was last updated.
-    rate: (f64, Instant),
+    /// Since when the queue has not been empty.
+    queued_since: Instant,
+    /// Whether a request was refused since then. It only affects what is reported.
+    has_refused: bool,
+    /// Applied cost per second, as an exponential average at the time `rate_at`.
+    rate: f64,
+    rate_at: Instant,
     /// How long the last request took from its admission.
     latency: Duration,
-    overloaded_until: Instant,
-    /// Longer timeouts than about this one are not refused: an impatient client affects no other.
-    missed_timeout: Duration,
 }
 
 struct Queued {
@@ -86,15 +107,20 @@ impl Admission {
                 queued: 0,
                 queue: BTreeMap::new(),
                 next_ticket: 0,
-                rate: (0.0, Instant::now()),
+                queued_since: Instant::now(),
+                has_refused: false,
+                rate: 0.0,
+                rate_at: Instant::now(),
                 latency: Duration::ZERO,
-                overloaded_until: Instant::now(),
-                missed_timeout: Duration::ZERO,
             });
             Arc::new(Lane { request_timeout, max_wait, max_window, max_queued, load })
         };
         Self {
-            small: lane(request_timeout * 2 / 3, max_window / 4, memory_bytes / COPIES),
+            small: lane(
+                request_timeout.mul_f64(SMALL_WAIT_SHARE),
+                max_window / 4,
+                memory_bytes / COPIES,
+            ),
             large: lane(request_timeout, max_window, memory_bytes * 2),
             memory_bytes,
         }
@@ -105,6 +131,14 @@ impl Admission {
         self.memory_bytes
     }
 
+    /// Whether a present queue has refused a request.
+    pub fn is_overloaded(&self) -> bool {
+        [&self.small, &self.large].into_iter().any(|lane| {
+            let load = lane.load.lock();
+            load.has_refused && !load.queue.is_empty()
+        })
+    }
+
     /// Waits until a request of `bytes` may be proposed. `deadline` is its client's.
     ///
     /// # Errors
@@ -112,10 +146,10 @@ impl Admission {
     pub async fn admit(&self, bytes: usize, deadline: Option<Instant>) -> Result<Permit, Error> {
         let lane = if bytes < LARGE_BYTES { &self.small } else { &self.large };
         let (mut permit, waiting) = lane.enter(bytes + REQUEST_COST, deadline)?;
-        let Some(Waiting { admitted, max_wait, timeout }) = waiting else { return Ok(permit) };
+        let Some(Waiting { admitted, max_wait }) = waiting else { return Ok(permit) };
         // Few requests wait, so the others do not carry the timer.
         if Box::pin(tokio::time::timeout(max_wait, admitted)).await.is_err() {
-            return Err(lane.refuse(&mut lane.load.lock(), timeout));
+            return Err(lane.refuse(&mut lane.load.lock()));
         }
         permit.since = Instant::now();
         Ok(permit)
@@ -124,9 +158,8 @@ impl Admission {
 
 struct Waiting {
     admitted: oneshot::Receiver<()>,
-    /// The part of `timeout` that the request may spend in the queue.
+    /// The part of its timeout that the request may spend in the queue.
     max_wait: Duration,
-    timeout: Duration,
 }
 
 impl Lane {
@@ -146,17 +179,25 @@ impl Lane {
             load.in_flight += cost;
             return Ok((permit(), None));
         }
-        let reserve = (load.latency * 3 / 2).clamp(timeout / 10, timeout / 2);
+        if load.queue.is_empty() {
+            load.queued_since = now;
+            load.has_refused = false;
+        }
+        let reserve = load.latency.mul_f64(RESERVED_LATENCIES);
+        let reserve =
+            reserve.clamp(timeout.mul_f64(MIN_RESERVE_SHARE), timeout.mul_f64(MAX_RESERVE_SHARE));
         let max_wait = left.saturating_sub(reserve).min(self.max_wait);
-        let is_late = load.queued as f64 > self.rate(&load, now) * max_wait.as_secs_f64() / 2.0;
-        let is_overloaded = now < load.overloaded_until && timeout <= load.missed_timeout * 3 / 2;
-        if load.queued > self.max_queued || (is_late && is_overloaded) {
-            return Err(self.refuse(&mut load, timeout));
+        // The window has been full while the queue stood, so the rate is the cluster's capacity.
+        // At any other time it is only the load, which says nothing about the next burst.
+        let is_standing = now - load.queued_since > max_wait;
+        let servable = self.rate(&load, now) * max_wait.as_secs_f64() * EXPECTED_WAIT_SHARE;
+        if load.queued > self.max_queued || (is_standing && load.queued as f64 > servable) {
+            return Err(self.refuse(&mut load));
         }
         let (admitted, receiver) = oneshot::channel();
         load.queue.insert(ticket, Queued { cost, timeout, admitted });
         load.queued += cost;
-        Ok((permit(), Some(Waiting { admitted: receiver, max_wait, timeout })))
+        Ok((permit(), Some(Waiting { admitted: receiver, max_wait })))
     }
 
     /// The time constant of the rate, in seconds.
@@ -165,29 +206,23 @@ impl Lane {
     }
 
     fn rate(&self, load: &Load, now: Instant) -> f64 {
-        load.rate.0 * (-(now - load.rate.1).as_secs_f64() / self.period()).exp()
+        load.rate * (-(now - load.rate_at).as_secs_f64() / self.period()).exp()
     }
 
     fn has_room(&self, load: &Load, timeout: Duration, now: Instant) -> bool {
         let window = || self.rate(load, now) * (timeout / WINDOWS_PER_TIMEOUT).as_secs_f64();
         let slowness = (load.latency.as_secs_f64() / self.period()).max(1.0);
-        (load.in_flight as f64) < MIN_WINDOW as f64 / slowness.powi(2)
+        (load.in_flight as f64) < MIN_WINDOW as f64 / slowness.powi(SHRINK_EXPONENT)
             || load.in_flight < self.max_window.min(window() as usize)
     }
 
-    fn refuse(&self, load: &mut Load, timeout: Duration) -> Error {
-        let now = Instant::now();
-        if now >= load.overloaded_until {
-            load.missed_timeout = timeout;
+    fn refuse(&self, load: &mut Load) -> Error {
+        if !std::mem::replace(&mut load.has_refused, true) {
             tracing::warn!(
                 queued_bytes = load.queued,
-                applied_bytes_per_second = self.rate(load, now) as u64,
+                applied_bytes_per_second = self.rate(load, Instant::now()) as u64,
                 "overloaded: refusing writes that would not finish in time"
             );
-        }
-        if timeout * 3 / 2 >= load.missed_timeout {
-            load.missed_timeout = load.missed_timeout.max(timeout);
-            load.overloaded_until = now + self.request_timeout;
         }
         Error::TooManyRequests
     }
@@ -209,12 +244,15 @@ impl Drop for Permit {
             load.queued -= self.cost;
         } else {
             load.in_flight -= self.cost;
-            if self.is_applied || now - self.since > lane.request_timeout * 3 / 2 {
+            // A request whose client has left early says nothing about the latency. One that has
+            // outlasted the request timeout does, although it was not applied.
+            if self.is_applied || now - self.since > lane.request_timeout {
                 load.latency = now - self.since;
             }
         }
         if self.is_applied {
-            load.rate = (lane.rate(&load, now) + self.cost as f64 / lane.period(), now);
+            load.rate = lane.rate(&load, now) + self.cost as f64 / lane.period();
+            load.rate_at = now;
         }
         while load.queue.values().next().is_some_and(|it| lane.has_room(&load, it.timeout, now))
             && let Some((_, next)) = load.queue.pop_first()
@@ -277,6 +315,36 @@ mod tests {
         let burst = join_all((0..3).map(|_| admission.admit(VALUE_BYTES, None)));
         let (burst, ()) = tokio::join!(burst, async { drop(first) });
         assert!(burst.iter().all(Result::is_ok));
+    }
+
+    /// The bursts come more often than the request timeout, so that a refusal of one could be held
+    /// against the next.
+    #[tokio::test(start_paused = true)]
+    async fn no_refusal_outlasts_a_stall() {
+        const PERIOD: Duration = Duration::from_secs(5);
+        let (admission, disk) = (Admission::new(8 << 30, TIMEOUT), tokio::sync::Mutex::new(()));
+        let put = async |burst: u32| {
+            sleep(PERIOD * burst).await;
+            let permit = admission.admit(3 * VALUE_BYTES, None).await.ok()?;
+            let _turn = disk.lock().await;
+            sleep(WRITE_TIME).await;
+            permit.applied();
+            Some(())
+        };
+        let stall = async {
+            sleep(PERIOD - WRITE_TIME).await;
+            let _turn = disk.lock().await;
+            sleep(Duration::from_secs(9)).await;
+            assert!(admission.is_overloaded());
+            sleep(Duration::from_secs(4)).await;
+        };
+        let bursts = (0..12).map(async |burst| {
+            join_all((0..30).map(|_| put(burst))).await.iter().filter(|it| it.is_none()).count()
+        });
+        let (refused, ()) = tokio::join!(join_all(bursts), stall);
+        assert!(refused[1] > 0, "{refused:?}");
+        assert_eq!(refused[4..], [0; 8]);
+        assert!(!admission.is_overloaded());
     }
 
     #[tokio::test(start_paused = true)]

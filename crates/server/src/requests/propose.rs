@@ -139,6 +139,11 @@ impl Proposer {
         self.0.is_state_trusted.store(is_state_trusted, Ordering::Relaxed);
     }
 
+    /// Whether writes wait for admission, and some are refused.
+    pub fn is_overloaded(&self) -> bool {
+        self.0.admission.is_overloaded()
+    }
+
     /// Whether all members support a command, so that it may be proposed.
     pub fn is_supported(&self, command: &proposal::Command) -> bool {
         self.0.version_gate.unsupporting_member(command).is_none()
