@@ -1,7 +1,7 @@
 //! The server's side of the peer protocol: peer admission, RPC handlers, and lease forwarding to
 //! the leader.
 
-use crate::background::{corruption, disk_alarm, slow_disk};
+use crate::background::{corruption, low_disks, slow_disk};
 use crate::consensus::Consensus;
 use crate::consensus::commit_stall::Stall;
 use crate::leases::{LeaderLeases, RenewWait, TimeToLive};
@@ -178,7 +178,7 @@ impl LocalMember for PeerHandler {
                 replicated_bytes: traffic.replicated_bytes.get(),
                 forwarded_bytes: traffic.forwarded_bytes.get(),
             }),
-            disk_space: Some(disk_alarm::report(&self.server)),
+            disk_space: Some(low_disks::report(&self.server)),
             disk_hangs: self.server.engine.metrics().hangs(consensus.timeouts().write_stall()),
             commits_are_stalled: consensus.believed_leader() == consensus.member_id()
                 && consensus.stall() == Some(Stall::Commit),

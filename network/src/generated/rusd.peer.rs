@@ -475,6 +475,11 @@ pub struct DiskSpace {
     #[prost(bool, tag = "1")]
     pub is_tight: bool,
     /// it is low, and no garbage is about to be reclaimed
+    #[prost(bool, tag = "4")]
+    pub stops_writes: bool,
+    /// Only release 0.3.0 sets these two, for the replicated alarm that its leader raises.
+    ///
+    /// as `stops_writes`
     #[prost(bool, tag = "2")]
     pub is_exhausted: bool,
     /// this member's NOSPACE alarm, if it has one, is not for the quota

@@ -5,6 +5,7 @@ use super::{alarms, compact, defragment, disarm, is_refused};
 use futures::{FutureExt, StreamExt, TryStreamExt};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
+use rusd::pb::etcdserverpb::alarm_request::AlarmAction;
 use rusd::pb::etcdserverpb::{DefragmentRequest, DeleteRangeRequest};
 use rusd_testkit::client::Client;
 use rusd_testkit::cluster::Cluster;
@@ -118,8 +119,8 @@ async fn reads_work_on_a_disk_that_others_filled() {
     cluster.start(0);
     cluster.wait_ready(0).await;
     assert_eq!(client.get("r/99").await.expect("a read"), None);
-    assert_eq!(alarms(&client).await.len(), 1);
-    // The alarm clears itself, even if the member has not seen the disk low since its start.
+    eventually("the alarm", || async { (alarms(&client).await.len() == 1).then_some(()) }).await;
+    // The alarm ends with its cause, also if that goes while the member is down.
     cluster.kill(0);
     disks[0].make_room();
     cluster.start(0);
@@ -143,6 +144,44 @@ async fn the_alarm_lasts_only_while_no_quorum_has_room() {
     eventually("a put", || async { client.put("k", "v").await.ok() }).await;
     all_run(&mut cluster);
     drop((cluster, disks));
+}
+
+#[tokio::test]
+async fn no_alarm_outlives_the_member_whose_disk_was_low() {
+    let Some((mut cluster, disks)) = on_disks("a lost member's alarm", 3).await else { return };
+    cluster.make_leader(0).await;
+    let client = cluster.client(0);
+    for disk in &disks[1..] {
+        disk.fill_but(10);
+    }
+    eventually("two alarms", || async { (alarms(&client).await.len() == 2).then_some(()) }).await;
+    (0..3).for_each(|member| cluster.kill(member));
+    disks[1].make_room();
+    (0..2).for_each(|member| cluster.start(member));
+    eventually("a put", || async { client.put("k", "v").await.ok() }).await;
+    assert_eq!(alarms(&client).await, Vec::<u64>::new());
+    drop((cluster, disks));
+}
+
+/// Release 0.3.0 leaves a replicated alarm and a marker for a low disk. An alarm without the marker
+/// is the quota's, and stays.
+#[tokio::test]
+async fn an_earlier_releases_alarm_for_a_low_disk_is_disarmed() {
+    let mut cluster = Cluster::running(1, &[]).await;
+    let client = cluster.client(0);
+    let id = client.status().await.expect("a status").header.expect("a header").member_id;
+    let marker = cluster.members[0].data_dir.join("member/LOW_DISK");
+    for (has_marker, expected) in [(true, vec![]), (false, vec![id])] {
+        super::alarm(&client, AlarmAction::Activate, id).await.expect("an alarm");
+        cluster.kill(0);
+        if has_marker {
+            std::fs::write(&marker, "").expect("written");
+        }
+        cluster.start(0);
+        cluster.wait_ready(0).await;
+        eventually("no marker", || async { (!marker.exists()).then_some(()) }).await;
+        assert_eq!(alarms(&client).await, expected);
+    }
 }
 
 #[tokio::test]

@@ -11,6 +11,7 @@ use rusd_api::inspect as pb;
 use rusd_config::names::alarm_name;
 use rusd_server::overview;
 use rusd_server::prefix_stats::{self, PartitionStats};
+use rusd_server::requests::quota;
 use rusd_storage::command::MemberRecord;
 use rusd_storage::command::state::AlarmMember;
 use rusd_transport::Address;
@@ -125,7 +126,7 @@ impl Inspect for Api {
         let findings = findings::collect(server, &reports, has_quorum);
         let notes = findings::notes(server, &members, &reports);
         let alarms =
-            server.state.alarms().iter().map(|alarm| describe_alarm(alarm, &members)).collect();
+            quota::alarms(server).iter().map(|alarm| describe_alarm(alarm, &members)).collect();
         let member = |member: MemberRecord| {
             let figures = reports.remove(&member.id).map(|report| report.response);
             let (answers, figures) = (figures.is_some(), figures.unwrap_or_default());

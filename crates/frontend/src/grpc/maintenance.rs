@@ -9,6 +9,7 @@ use rusd_config::names::alarm_name;
 use rusd_server::Error;
 use rusd_server::background::reclaim;
 use rusd_server::requests::downgrade;
+use rusd_server::requests::quota;
 use rusd_storage::command::{self, alarm, proposal::Command, state};
 use rusd_storage::measure::Stopwatch;
 use tonic::{Request, Response, Status};
@@ -27,7 +28,7 @@ impl Maintenance for Api {
                 self.access.require_authenticated(&credentials).await?;
                 // etcd sends this request through the log, so the read must be linearizable.
                 self.server.read.linearizable().await?;
-                let mut alarms = self.server.state.alarms();
+                let mut alarms = quota::alarms(&self.server);
                 alarms.retain(|alarm| {
                     request.alarm == pb::AlarmType::None as i32 || alarm.r#type == request.alarm
                 });
@@ -64,7 +65,7 @@ impl Maintenance for Api {
             tracing::info!("this member is about to be removed, and reports that it is not ready");
             *server.drain_requested.lock() = Some(std::time::Instant::now());
         }
-        let (raft, alarms) = (server.consensus.status(), server.state.alarms());
+        let (raft, alarms) = (server.consensus.status(), quota::alarms(server));
         let size = |bytes| i64::try_from(bytes).unwrap_or(i64::MAX);
         let (mut errors, target_version) =
             (Vec::new(), server.state.downgrade().unwrap_or_default());

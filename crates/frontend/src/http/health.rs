@@ -12,6 +12,7 @@ use axum::routing::get;
 use rusd_config::names::alarm_name;
 use rusd_server::consensus::commit_stall::Stall;
 use rusd_server::repair::Condition;
+use rusd_server::requests::quota;
 use rusd_server::{Error, Server};
 use rusd_storage::command::Range;
 use std::future::Future;
@@ -54,7 +55,7 @@ impl HealthTarget for Server {
         self.drain_requested.lock().is_some_and(|at| at.elapsed() < DRAIN_TIMEOUT)
     }
     fn alarms(&self) -> Vec<i32> {
-        self.state.alarms().into_iter().map(|alarm| alarm.r#type).collect()
+        quota::alarms(self).into_iter().map(|alarm| alarm.r#type).collect()
     }
     fn has_leader(&self) -> bool {
         self.consensus.status().leader != 0

@@ -3,7 +3,9 @@
 use super::page::Page;
 use rusd_config::flags::GATES;
 use rusd_server::Server;
+use rusd_server::consensus::peer_diagnosis;
 use rusd_server::members::PromotionMetrics;
+use rusd_server::requests::quota;
 
 pub(super) fn read(page: &mut Page, server: &Server) {
     let status = server.consensus.status();
@@ -189,7 +191,7 @@ fn info_metrics(page: &mut Page, server: &Server) {
         "etcd_debugging_server_alarms",
         "Alarms for every member in cluster. 1 for 'server_id' label with current ID.",
     );
-    for alarm in server.state.alarms() {
+    for alarm in quota::alarms(server) {
         let labels = [
             ("alarm_type", rusd_config::names::alarm_name(alarm.r#type)),
             ("server_id", &format!("{:x}", alarm.member_id)),

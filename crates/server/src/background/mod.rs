@@ -7,7 +7,7 @@ pub mod cluster_version;
 pub mod compactor;
 pub mod corruption;
 pub mod delta_purging;
-pub(crate) mod disk_alarm;
+pub(crate) mod low_disks;
 pub mod publish;
 pub mod reclaim;
 pub mod revision_times;

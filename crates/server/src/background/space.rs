@@ -4,7 +4,7 @@
 #[doc(hidden)]
 pub use super::reclaim::{defragment, run as reclaim};
 
-use super::disk_alarm::DiskAlarm;
+use super::low_disks::LowDisks;
 use crate::Server;
 use crate::requests::quota;
 use rusd_network::tick;
@@ -26,7 +26,7 @@ const QUOTA_WARNING_TENTHS: u64 = 8;
 pub async fn watch(server: &Server) {
     let mut free_at_warning = u64::MAX;
     let mut fullness = 0;
-    let mut disk_alarm = DiskAlarm::new(server);
+    let mut low_disks = LowDisks::new(server);
     let mut had_room_at = Instant::now();
     loop {
         let is_collecting = server.state.store().can_compact();
@@ -46,7 +46,7 @@ pub async fn watch(server: &Server) {
         if let Some(limit) = server.config.quota_bytes {
             fullness = warn_of_quota(server, limit, fullness);
         }
-        disk_alarm.update(server).await;
+        low_disks.update(server).await;
         if server.quota.is_exceeded(server).await && !server.state.has_alarm(AlarmType::Nospace) {
             quota::raise(server).await;
         }

@@ -1,7 +1,7 @@
 //! Backend quota. Writes that consume space are rejected if the store would exceed
 //! `--quota-backend-bytes`. The member that detects this raises the NOSPACE alarm, and all members
-//! then reject such writes until an operator disarms it. `background/disk_alarm.rs` uses the same
-//! alarm for nearly full disks.
+//! then reject such writes until an operator disarms it. Nearly full disks get the same error,
+//! but only while they are full: see `background/low_disks.rs`.
 //!
 //! Garbage does not count, just as etcd reuses its free pages. It is bounded by other means:
 //!
@@ -18,7 +18,9 @@
 
 use crate::requests::principal::Principal;
 use crate::{Error, Server};
+use parking_lot::Mutex;
 use rusd_storage::Rejection;
+use rusd_storage::command::state::AlarmMember;
 use rusd_storage::command::{
     Alarm, AlarmType, Operation, Put, Txn, alarm::Action, operation, proposal::Command,
 };
@@ -51,10 +53,10 @@ pub struct Quota {
     quorum_needs_disk: AtomicBool,
     /// Whether the disk was low at its last check, and no garbage was about to be reclaimed.
     is_disk_exhausted: AtomicBool,
-    /// Whether this member's alarm, if it has one, is for its disk.
-    disk_explains_alarm: AtomicBool,
-    /// The same for the alarms of all members.
-    alarm_clears_itself: AtomicBool,
+    /// The members whose full disks stop writes.
+    low_disks: Mutex<Vec<u64>>,
+    /// Whether there are any, so that a write needs no lock.
+    has_low_disks: AtomicBool,
     /// Number of puts applied at the last `is_exceeded` call.
     puts: AtomicU64,
 }
@@ -88,21 +90,15 @@ impl Quota {
         self.is_disk_exhausted.load(Relaxed)
     }
 
-    pub(crate) fn disk_explains_alarm(&self) -> bool {
-        self.disk_explains_alarm.load(Relaxed)
-    }
-
-    pub(crate) fn set_disk_explains_alarm(&self, explains: bool) {
-        self.disk_explains_alarm.store(explains, Relaxed);
+    /// Sets the members whose full disks stop writes. Returns the previous ones.
+    pub(crate) fn set_low_disks(&self, members: Vec<u64>) -> Vec<u64> {
+        self.has_low_disks.store(!members.is_empty(), Relaxed);
+        std::mem::replace(&mut self.low_disks.lock(), members)
     }
 
     /// Whether every NOSPACE alarm is for a low disk.
     pub fn alarm_clears_itself(&self) -> bool {
-        self.alarm_clears_itself.load(Relaxed)
-    }
-
-    pub(crate) fn set_alarm_clears_itself(&self, clears: bool) {
-        self.alarm_clears_itself.store(clears, Relaxed);
+        self.has_low_disks.load(Relaxed) && !self.alarmed.load(Relaxed)
     }
 
     /// Whether the store exceeds the quota and has applied puts since the last call. Members with a
@@ -122,6 +118,17 @@ impl Quota {
     fn allows(&self, limit: u64, cost: u64) -> bool {
         self.measured.load(Relaxed) + self.admitted.load(Relaxed) + cost < limit
     }
+}
+
+/// The alarms that clients see: the replicated ones, and one for each disk that stops writes.
+pub fn alarms(server: &Server) -> Vec<AlarmMember> {
+    let mut alarms = server.state.alarms();
+    let low_disks = server.quota.low_disks.lock();
+    let for_disk = |id: &u64| AlarmMember { member_id: *id, r#type: AlarmType::Nospace as i32 };
+    alarms.extend(low_disks.iter().map(for_disk));
+    alarms.sort_by_key(|alarm| (alarm.r#type, alarm.member_id));
+    alarms.dedup();
+    alarms
 }
 
 fn quota_bytes(server: &Server) -> u64 {
@@ -176,13 +183,13 @@ async fn fits_quota(server: &Server, cost: u64) -> Result<bool, Error> {
     Ok(false)
 }
 
-/// Waits on a full disk until garbage is reclaimed, or the leader raises the alarm. Returns whether
+/// Waits on a full disk until garbage is reclaimed, or that turns out not to help. Returns whether
 /// it has room.
 async fn has_disk_room(server: &Server) -> Result<bool, Error> {
     let quota = &server.quota;
     let began = Instant::now();
     while quota.is_disk_full(server) {
-        if server.state.has_alarm(AlarmType::Nospace) {
+        if quota.has_low_disks.load(Relaxed) || server.state.has_alarm(AlarmType::Nospace) {
             return Ok(false);
         }
         if began.elapsed() > server.config.request_timeout() {
@@ -229,6 +236,9 @@ pub async fn admit(server: &Server, cost: u64) -> Result<(), Error> {
         return Ok(());
     }
     let quota = &server.quota;
+    if quota.has_low_disks.load(Relaxed) {
+        return Err(Rejection::NoSpace.into());
+    }
     let seems_to_fit = quota.allows(quota_bytes(server), cost) && !quota.is_disk_full(server);
     // Boxed, because it is rare and would enlarge the future of every write.
     if !seems_to_fit && !Box::pin(has_room(server, cost)).await? {
@@ -255,7 +265,6 @@ pub async fn admit(server: &Server, cost: u64) -> Result<(), Error> {
 /// Raises the quota's alarm for this member, unless it is already active.
 pub async fn raise(server: &Server) {
     let member_id = server.identity.member_id;
-    server.quota.set_disk_explains_alarm(false);
     // A damaged member cannot compact, which must not stop the others.
     let is_exempt = server.config.canary || !server.repair.condition().is_serving();
     if is_exempt || server.state.is_alarmed(member_id, AlarmType::Nospace) {

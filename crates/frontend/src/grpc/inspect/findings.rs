@@ -8,6 +8,7 @@ use rusd_config::names::alarm_name;
 use rusd_health::{ClusterReport, Finding, MemberReport, REQUEST_TIMEOUT, ReportedState};
 use rusd_server::Server;
 use rusd_server::overview::{Description, Descriptions};
+use rusd_server::requests::quota;
 use rusd_storage::command::MemberRecord;
 
 /// Whether a linearizable read succeeds in the time that `rusd status` allows.
@@ -27,7 +28,7 @@ pub fn collect(server: &Server, descriptions: &Descriptions, has_quorum: bool) -
         is_learner: member.is_learner && !member.pending_voter,
         state: descriptions.get(&member.id).map(state),
     };
-    let alarms = server.state.alarms().into_iter();
+    let alarms = quota::alarms(server).into_iter();
     let report = ClusterReport {
         members: server.state.members().into_iter().map(member).collect(),
         leader_id: server.consensus.status().leader,
