@@ -5,6 +5,8 @@
 //! | peers | consensus | before a quorum is awaited | the very end: a leader transfer needs them |
 //! | metrics | front | when the member is assembled | the last request has finished |
 //! | clients | front | when it has caught up | the first signal; then requests are drained |
+//!
+//! Before that, the metrics and client ports answer only health probes.
 
 use super::{BootError, DRAIN_TIMEOUT};
 use rusd_config::KeepAlive;
@@ -12,12 +14,62 @@ use rusd_frontend::grpc::Api;
 use rusd_frontend::grpc::middleware::Middleware;
 use rusd_frontend::http;
 use rusd_frontend::http::serve::{self, ConnKind, PingPolicy, ServeOptions};
+use rusd_frontend::http::startup::{self, Startup};
 use rusd_server::Server;
 use rusd_transport::{Listener as Open, Port};
 use std::sync::Arc;
 use std::time::Duration;
-use tokio_util::sync::CancellationToken;
+use tokio_util::sync::{CancellationToken, DropGuard};
 use tokio_util::task::TaskTracker;
+
+/// A port of a starting member. It answers health probes until it is served.
+pub struct WaitingPort {
+    listener: Open,
+    /// Ends the answering of probes when it is dropped.
+    _probes: DropGuard,
+    address: String,
+    accepts_plaintext: bool,
+    accepts_tls: bool,
+}
+
+impl WaitingPort {
+    /// Begins to answer probes on each of `ports`, on the runtime `front`.
+    pub fn open_all(
+        ports: Vec<Port>,
+        kind: ConnKind,
+        startup: &Arc<Startup>,
+        front: &tokio::runtime::Handle,
+    ) -> Result<Vec<Self>, BootError> {
+        let _entered = front.enter();
+        let open_one = |port: Port| {
+            let address = port.to_string();
+            let accepts_plaintext = port.accepts_plaintext();
+            let accepts_tls = port.accepts_tls();
+            let listener = open(port)?;
+            let served = CancellationToken::new();
+            front.spawn(startup::serve(listener.clone(), kind, startup.clone(), served.clone()));
+            Ok(Self {
+                listener,
+                _probes: served.drop_guard(),
+                address,
+                accepts_plaintext,
+                accepts_tls,
+            })
+        };
+        ports.into_iter().map(open_one).collect()
+    }
+
+    /// Logs how the port is served, with etcd's messages.
+    fn log_serving(&self, traffic: &str) {
+        let address = &self.address;
+        if self.accepts_plaintext {
+            tracing::info!(traffic, %address, "serving client traffic insecurely; this is strongly discouraged!");
+        }
+        if self.accepts_tls {
+            tracing::info!(traffic, %address, "serving client traffic securely");
+        }
+    }
+}
 
 /// The client listeners, and the tokens that stop them.
 pub struct Listeners {
@@ -39,11 +91,7 @@ impl Listeners {
     }
 
     /// Serves clients until `shutdown`.
-    pub fn serve_clients(
-        &self,
-        client: Vec<Port>,
-        client_http: Vec<Port>,
-    ) -> Result<(), BootError> {
+    pub fn serve_clients(&self, client: Vec<WaitingPort>, client_http: Vec<WaitingPort>) {
         let _entered = self.front.enter();
         let front = Middleware::new(self.api.clone());
         let pages = http::client_router(self.api.clone(), &front);
@@ -57,26 +105,25 @@ impl Listeners {
             false => (front, "grpc", PingPolicy::Always(min_ping_interval)),
         };
         for port in client {
-            log_serving(&port, traffic);
+            port.log_serving(traffic);
             self.spawn(serve::serve(
-                open(port)?,
+                port.listener,
                 front.clone(),
                 ServeOptions { pings, ..self.options(ConnKind::Client) },
             ));
         }
         for port in client_http {
-            log_serving(&port, "http");
+            port.log_serving("http");
             self.spawn(serve::serve_http(
-                open(port)?,
+                port.listener,
                 pages.clone(),
                 self.options(ConnKind::Client),
             ));
         }
-        Ok(())
     }
 
     /// Serves the metrics ports until `end`.
-    pub fn serve_metrics(&self, ports: Vec<Port>) -> Result<(), BootError> {
+    pub fn serve_metrics(&self, ports: Vec<WaitingPort>, startup: &Arc<Startup>) {
         let _entered = self.front.enter();
         for port in ports {
             let options = ServeOptions {
@@ -85,12 +132,11 @@ impl Listeners {
                 ..self.options(ConnKind::Other)
             };
             self.front.spawn(serve::serve_router(
-                open(port)?,
-                http::metrics_router(self.api.clone()),
+                port.listener,
+                startup::with_readyz(http::metrics_router(self.api.clone()), startup.clone()),
                 options,
             ));
         }
-        Ok(())
     }
 
     fn options(&self, conn_kind: ConnKind) -> ServeOptions {
@@ -138,16 +184,6 @@ pub fn serve_peers(router: axum::Router, ports: Vec<Port>) -> Result<(), BootErr
         tokio::spawn(serve::serve_peers(open(port)?, router.clone(), options));
     }
     Ok(())
-}
-
-/// Logs how a port is served, with etcd's messages.
-fn log_serving(port: &Port, traffic: &str) {
-    if port.accepts_plaintext() {
-        tracing::info!(traffic, address = %port, "serving client traffic insecurely; this is strongly discouraged!");
-    }
-    if port.accepts_tls() {
-        tracing::info!(traffic, address = %port, "serving client traffic securely");
-    }
 }
 
 fn open(port: Port) -> Result<Open, BootError> {

@@ -2,7 +2,7 @@
 //! (`process.rs`) and [`crate::Member`] share it.
 //!
 //! ```text
-//! bind all ports -> take over etcd's data, if any -> determine the identity (bootstrap)
+//! bind all ports, answer probes -> take over etcd's data, if any -> determine the identity
 //!   -> open the store, start Raft, serve peers, start all tasks (assemble) -> serve metrics
 //!   -> apply the known commits, wait for a leader -> publish -> serve clients
 //! a request -> stop accepting, transfer leadership, drain requests -> close the store
@@ -34,7 +34,7 @@ mod tasks;
 
 pub use assemble::start_consensus;
 use assemble::{InitialState, StoreSource, assemble};
-use listeners::Listeners;
+use listeners::{Listeners, WaitingPort};
 pub use preflight::{CheckError, check_takeover};
 pub use process::{run, run_with, stop_signal};
 pub use results::ResultDispatcher;
@@ -44,6 +44,7 @@ use rusd_config::Config;
 use rusd_config::names::ETCD_VERSION;
 use rusd_config::names::HUMAN_LOG_TARGET;
 use rusd_frontend::grpc::Api;
+use rusd_frontend::http::serve::ConnKind;
 pub use rusd_frontend::{PortError, Ports, TlsSetup, TlsSetupError, notify};
 use rusd_identity::bootstrap::{self, BootstrapError};
 use rusd_identity::{fenced, ignored_flags};
@@ -275,6 +276,9 @@ async fn run_member(
     config.log_effective(ETCD_VERSION);
     let spans = init_tracing(&config, &front)?;
     let progress = StartupProgress::new(config.clone(), secured.dialer.clone());
+    let waiting = |ports, kind| WaitingPort::open_all(ports, kind, &progress.probes, &front);
+    let metrics = waiting(metrics, ConnKind::Other)?;
+    let ports = (waiting(client, ConnKind::Client)?, waiting(client_http, ConnKind::Client)?);
     let begin = async {
         if let Some(ready) = ready {
             return Ok(InitialState {
@@ -307,9 +311,8 @@ async fn run_member(
     };
     let server = api.server.clone();
     let listeners = Listeners::new(front, Api { spans: spans.clone(), ..api }, end);
-    listeners.serve_metrics(metrics)?;
+    listeners.serve_metrics(metrics, &progress.probes);
     let canary = canary.as_deref();
-    let ports = (client, client_http);
     let ended = tokio::select! {
         result = serve_clients(&listeners, committed, canary, ports, owner, &progress) => result,
         error = failure(&server) => Err(error),
@@ -414,7 +417,7 @@ async fn serve_clients(
     listeners: &Listeners,
     committed: Option<LogPosition>,
     canary: Option<&Canary>,
-    (client, client_http): (Vec<Port>, Vec<Port>),
+    (client, client_http): (Vec<WaitingPort>, Vec<WaitingPort>),
     owner: &Owner<'_>,
     progress: &StartupProgress,
 ) -> Result<(), BootError> {
@@ -422,9 +425,10 @@ async fn serve_clients(
     let stop = &owner.request.stop;
     let mut ports = Some((client, client_http));
     let mut open_ports = || {
-        ports
-            .take()
-            .map_or(Ok(()), |(client, client_http)| listeners.serve_clients(client, client_http))
+        if let Some((client, client_http)) = ports.take() {
+            progress.probes.finished.cancel();
+            listeners.serve_clients(client, client_http);
+        }
     };
     // A pod's readiness probe keeps clients away. The pod may have the last copy of the data, which
     // serializable reads and `snapshot save` can get without a quorum.
@@ -438,7 +442,7 @@ async fn serve_clients(
                 server.state.applied() >= committed && server.consensus.status().leader == 0
             })
             .await;
-            open_ports()?;
+            open_ports();
         }
         std::future::pending().await
     };
@@ -448,7 +452,7 @@ async fn serve_clients(
     };
     if is_ready? {
         ignored_flags::warn(&server.config, server.identity.member_id, &server.state);
-        open_ports()?;
+        open_ports();
         tracing::info!("ready to serve client requests");
         log_summary(&server.config);
         (owner.on_ready)(server);

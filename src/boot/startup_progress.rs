@@ -1,7 +1,7 @@
 //! Startup progress reporting: why a member doesn't serve clients yet. It is logged after two
-//! seconds and then with backoff, and sent to systemd continuously. Otherwise systemd would restart
-//! a member that isn't ready after 90 seconds, over and over: the first of three members can't
-//! serve clients before the second one runs.
+//! seconds and then with backoff, shown on `/readyz`, and sent to systemd continuously. Otherwise
+//! systemd would restart a member that isn't ready after 90 seconds, over and over: the first of
+//! three members can't serve clients before the second one runs.
 //!
 //! | the member | what is reported | systemd's timeout |
 //! |---|---|---|
@@ -12,6 +12,7 @@
 use super::notify;
 use parking_lot::Mutex;
 use rusd_config::{Config, Discovery};
+use rusd_frontend::http::startup::Startup;
 use rusd_server::Server;
 use rusd_server::consensus::peer_diagnosis;
 use rusd_storage::progress::{LogBackoff, ProgressTracker, format_duration};
@@ -56,6 +57,8 @@ pub enum StartupPhase {
 pub struct StartupProgress {
     config: Arc<Config>,
     dialer: Dialer,
+    /// What the health probes report.
+    pub probes: Arc<Startup>,
     /// Progress of opening the store.
     pub opening: Arc<ProgressTracker>,
     /// Gives access to the other members. Set later, because reporting starts before it exists.
@@ -75,6 +78,7 @@ impl StartupProgress {
         Arc::new(Self {
             config,
             dialer,
+            probes: Arc::default(),
             opening,
             server,
             bootstrap_wait,
@@ -92,6 +96,9 @@ impl StartupProgress {
     /// Sets why an empty member doesn't bootstrap the cluster yet, unless the reason is a missing
     /// quorum.
     pub fn bootstrap_wait(&self, reason: Option<String>) {
+        if let Some(reason) = &reason {
+            self.probes.set_reason(reason.clone());
+        }
         *self.bootstrap_wait.lock() = reason;
     }
 
@@ -111,10 +118,12 @@ impl StartupProgress {
             let must_notify = !self.config.is_embedded
                 && notify::is_enabled()
                 && notified.elapsed() >= NOTIFY_INTERVAL;
-            if !is_due && !must_notify {
+            if !self.probes.take_interest() && !is_due && !must_notify {
                 continue;
             }
             let Some(reason) = self.reason(phase).await else { continue };
+            let (WaitReason::Peers(text) | WaitReason::Working(text)) = &reason;
+            self.probes.set_reason(text.clone());
             if is_due {
                 self.log(&reason);
             }

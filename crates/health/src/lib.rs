@@ -37,3 +37,6 @@ pub use report::{CheckContext, ConnectionArgs, Finding, Step};
 pub use reported::{
     ClusterReport, MemberReport, ReportedState, check_metrics, describe_continuous_backup,
 };
+
+/// On `/readyz` of a starting member, these words precede what it waits for.
+pub const STARTING: &str = "the member is starting: ";

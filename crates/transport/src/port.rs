@@ -8,7 +8,7 @@
 use crate::go_errors;
 use crate::stream::{Address, Buffered, RejectedConnection, Socket, Stream, UNBUFFERED};
 use crate::target::socket_file;
-use crate::tls::Acceptor;
+use crate::tls::{Acceptor, Alpn};
 use socket2::{Domain, Protocol, SockRef, Socket as RawSocket, TcpKeepalive, Type};
 use std::fmt;
 use std::io;
@@ -20,6 +20,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::io::{AsyncBufReadExt, BufReader};
 use tokio::net::TcpStream;
+use tokio::sync::{Mutex, mpsc};
 use url::Url;
 
 /// Size of the listen backlog, where connections wait until the port is served.
@@ -126,8 +127,11 @@ impl Port {
             BoundSocket::Tcp(port) => AsyncSocket::Tcp(tokio::net::TcpListener::from_std(port)?),
             BoundSocket::Unix(port) => AsyncSocket::Unix(tokio::net::UnixListener::from_std(port)?),
         };
+        let (returns, returned) = mpsc::channel(1);
         Ok(Listener {
-            listener,
+            listener: Arc::new(listener),
+            returns,
+            returned: Arc::new(Mutex::new(returned)),
             plain: self.plain,
             acceptor: self.acceptor,
             user_timeout: TCP_USER_TIMEOUT,
@@ -202,10 +206,13 @@ fn address(url: &Url) -> io::Result<SocketAddr> {
         .ok_or_else(|| io::Error::new(io::ErrorKind::AddrNotAvailable, "the host has no address"))
 }
 
-/// A port that is served.
-#[derive(Debug)]
+/// A port that is served. It closes with the last of its clones.
+#[derive(Clone, Debug)]
 pub struct Listener {
-    listener: AsyncSocket,
+    listener: Arc<AsyncSocket>,
+    /// Connections that [`Self::accept_new`] has accepted, and that `accept` is to return.
+    returns: mpsc::Sender<Stream>,
+    returned: Arc<Mutex<mpsc::Receiver<Stream>>>,
     plain: bool,
     acceptor: Option<Arc<Acceptor>>,
     user_timeout: Duration,
@@ -224,11 +231,28 @@ impl Listener {
         Self { user_timeout, ..self }
     }
 
-    /// Returns the next connection. Errors of single connections are ignored; others are retried
-    /// after a delay.
+    /// Returns the next connection: a new one, or one that was sent to [`Self::returns`].
     pub async fn accept(&self) -> AcceptedConnection {
+        tokio::select! {
+            biased;
+            Some(stream) = async { self.returned.lock().await.recv().await } => {
+                AcceptedConnection(Arrival::Open(Box::new(stream)))
+            }
+            connection = self.accept_new() => connection,
+        }
+    }
+
+    /// Takes open connections for a later [`Self::accept`]. So a preliminary server can pass on
+    /// those that it does not serve.
+    pub fn returns(&self) -> mpsc::Sender<Stream> {
+        self.returns.clone()
+    }
+
+    /// Returns the next new connection. Errors of single connections are ignored; others are
+    /// retried after a delay.
+    pub async fn accept_new(&self) -> AcceptedConnection {
         loop {
-            let accepted = match &self.listener {
+            let accepted = match &*self.listener {
                 AsyncSocket::Tcp(port) => port.accept().await.map(|(stream, from)| {
                     // A dual-stack socket reports IPv4 clients as `::ffff:a.b.c.d`.
                     let from = SocketAddr::new(from.ip().to_canonical(), from.port());
@@ -240,12 +264,12 @@ impl Listener {
             };
             match accepted {
                 Ok((socket, address)) => {
-                    return AcceptedConnection {
+                    return AcceptedConnection(Arrival::New {
                         socket,
                         address,
                         plain: self.plain,
                         acceptor: self.acceptor.clone(),
-                    };
+                    });
                 }
                 Err(error) if is_connection_error(&error) => {}
                 Err(error) => {
@@ -280,11 +304,12 @@ fn configure_socket(stream: TcpStream, user_timeout: Duration) -> Socket {
 
 /// An accepted connection from which nothing was read yet.
 #[derive(Debug)]
-pub struct AcceptedConnection {
-    socket: Socket,
-    address: Address,
-    plain: bool,
-    acceptor: Option<Arc<Acceptor>>,
+pub struct AcceptedConnection(Arrival);
+
+#[derive(Debug)]
+enum Arrival {
+    New { socket: Socket, address: Address, plain: bool, acceptor: Option<Arc<Acceptor>> },
+    Open(Box<Stream>),
 }
 
 impl AcceptedConnection {
@@ -293,20 +318,29 @@ impl AcceptedConnection {
     /// # Errors
     /// The connection is rejected, or the client has disconnected.
     pub async fn open(self) -> Result<Stream, RejectedConnection> {
-        let Some(acceptor) = self.acceptor else {
-            return Ok(Stream::plain(
-                BufReader::with_capacity(UNBUFFERED, self.socket),
-                self.address,
-            ));
+        self.open_preferring(Alpn::Http2).await
+    }
+
+    /// Like [`Self::open`]. A TLS client that offers both versions of HTTP gets `preferred`.
+    ///
+    /// # Errors
+    /// As for [`Self::open`].
+    pub async fn open_preferring(self, preferred: Alpn) -> Result<Stream, RejectedConnection> {
+        let (socket, address, plain, acceptor) = match self.0 {
+            Arrival::New { socket, address, plain, acceptor } => (socket, address, plain, acceptor),
+            Arrival::Open(stream) => return Ok(*stream),
         };
-        let socket = BufReader::with_capacity(RECORD_BYTES, self.socket);
+        let Some(acceptor) = acceptor else {
+            return Ok(Stream::plain(BufReader::with_capacity(UNBUFFERED, socket), address));
+        };
+        let socket = BufReader::with_capacity(RECORD_BYTES, socket);
         let opened = tokio::time::timeout(
             HANDSHAKE_TIMEOUT,
-            open(socket, self.address, &acceptor, self.plain),
+            open(socket, address, &acceptor, plain, preferred),
         )
         .await;
         opened.unwrap_or_else(|_| {
-            Err(RejectedConnection::new(self.address, "tls: the handshake took too long"))
+            Err(RejectedConnection::new(address, "tls: the handshake took too long"))
         })
     }
 }
@@ -318,9 +352,10 @@ async fn open(
     address: Address,
     acceptor: &Acceptor,
     plain: bool,
+    preferred: Alpn,
 ) -> Result<Stream, RejectedConnection> {
     match socket.fill_buf().await.map(|bytes| bytes.first().copied()) {
-        Ok(Some(HANDSHAKE)) => acceptor.accept(socket, address).await,
+        Ok(Some(HANDSHAKE)) => acceptor.accept(socket, address, preferred).await,
         Ok(Some(_)) if plain => Ok(Stream::plain(socket, address)),
         Ok(Some(_)) => {
             let why = "the client speaks without TLS; with it, its URL begins with https://".into();
@@ -373,7 +408,8 @@ mod tests {
         for host in hosts.filter(|host| std::net::TcpListener::bind((*host, 0)).is_ok()) {
             let client = TcpStream::connect((host, number)).await.expect(host);
             let from = client.local_addr().expect("it is connected");
-            assert!(matches!(listening.accept().await.address, Address::Tcp(seen) if seen == from));
+            let stream = listening.accept().await.open().await.expect("it has no TLS");
+            assert_eq!(stream.remote().address, Address::Tcp(from));
         }
     }
 

@@ -32,6 +32,8 @@ pub(crate) const UNBUFFERED: usize = 1;
 pub struct Stream {
     transport: Transport,
     remote: RemotePeer,
+    /// Bytes that were read and put back.
+    unread: Vec<u8>,
 }
 
 enum Transport {
@@ -106,11 +108,16 @@ impl fmt::Display for Address {
 
 impl Stream {
     pub(crate) fn plain(socket: Buffered, address: Address) -> Self {
-        Self { transport: Transport::Plain(socket), remote: address.into() }
+        Self { transport: Transport::Plain(socket), remote: address.into(), unread: Vec::new() }
     }
 
     pub(crate) fn tls(stream: TlsStream<Buffered>, remote: RemotePeer) -> Self {
-        Self { transport: Transport::Tls(Box::new(stream)), remote }
+        Self { transport: Transport::Tls(Box::new(stream)), remote, unread: Vec::new() }
+    }
+
+    /// Puts back bytes that were read, so that the next reader begins with them.
+    pub fn unread(&mut self, bytes: &[u8]) {
+        self.unread.splice(..0, bytes.iter().copied());
     }
 
     /// The remote side.
@@ -180,10 +187,16 @@ macro_rules! carried {
 
 impl AsyncRead for Stream {
     fn poll_read(
-        self: Pin<&mut Self>,
+        mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
+        if !self.unread.is_empty() {
+            let count = self.unread.len().min(buffer.remaining());
+            buffer.put_slice(&self.unread[..count]);
+            self.unread = self.unread.split_off(count);
+            return Poll::Ready(Ok(()));
+        }
         // In TLS 1.3 a client learns only from a read that the server has rejected it.
         carried!(self, io => io.poll_read(cx, buffer)).map_err(go_errors::to_go_error)
     }

@@ -12,6 +12,7 @@ mod paths;
 mod pings;
 pub mod profiles;
 pub mod serve;
+pub mod startup;
 mod ui;
 mod ui_queries;
 mod vars;

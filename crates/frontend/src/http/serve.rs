@@ -311,7 +311,7 @@ async fn drive<C: Future, I: AsyncRead + Unpin>(
 
 /// Logs a rejected connection with etcd's message, which its tests and many alerts match on, and
 /// adds the certificate and the reason.
-fn log_rejected(refused: &RejectedConnection, endpoint: &str) {
+pub(super) fn log_rejected(refused: &RejectedConnection, endpoint: &str) {
     let RejectedConnection { remote, server_name, error, explanation: why, hung_up } = refused;
     let (address, why) = (remote.address, Some(why.as_str()).filter(|why| !why.is_empty()));
     if *hung_up {

@@ -17,6 +17,15 @@ use std::sync::{Arc, Once};
 use std::time::{Duration, Instant, SystemTime};
 use tokio_rustls::{LazyConfigAcceptor, TlsStream};
 
+/// A protocol that a client can offer in the TLS handshake.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Alpn {
+    /// `http/1.1`.
+    Http1,
+    /// `h2`.
+    Http2,
+}
+
 /// Accepts TLS connections. All connections of a port share it.
 #[derive(Debug)]
 pub struct Acceptor {
@@ -90,13 +99,18 @@ impl Acceptor {
         &self,
         socket: Buffered,
         address: Address,
+        preferred: Alpn,
     ) -> Result<Stream, RejectedConnection> {
+        let mut config = self.config.clone();
+        if preferred == Alpn::Http1 {
+            Arc::make_mut(&mut config).alpn_protocols.reverse();
+        }
         let mut server_name = String::new();
         let handshake = async {
             let start =
                 LazyConfigAcceptor::new(rustls::server::Acceptor::default(), socket).await?;
             start.client_hello().server_name().unwrap_or_default().clone_into(&mut server_name);
-            start.into_stream(self.config.clone()).await
+            start.into_stream(config).await
         };
         let stream = match rejection::run_handshake(handshake).await {
             Ok(stream) => stream,

@@ -44,7 +44,7 @@ mod trust;
 mod verify;
 mod x509;
 
-pub use acceptor::Acceptor;
+pub use acceptor::{Acceptor, Alpn};
 pub use client_certificates::ClientCertificate;
 pub use connector::Connector;
 pub use generate::{GenerateError, generate};

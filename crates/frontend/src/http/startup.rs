@@ -1,0 +1,170 @@
+//! Answers health probes while the member starts.
+//!
+//! A start can wait for hours, for example for a quorum or a repair. A liveness probe without a
+//! response would kill it meanwhile. So probes get a response from the beginning.
+//!
+//! Every other connection waits, as if it had not been accepted, and then goes to the real server.
+//! Nothing is sent on it before. A gRPC client therefore does not consider it ready, and uses
+//! another member.
+
+use super::conn_limit::{self, ConnKind};
+use super::conn_monitor::HEADER_TIMEOUT;
+use super::plain_text;
+use super::serve::log_rejected;
+use axum::Router;
+use axum::extract::Request;
+use axum::http::{Method, StatusCode};
+use axum::middleware::Next;
+use parking_lot::Mutex;
+use rusd_transport::tls::Alpn;
+use rusd_transport::{AcceptedConnection, Listener, Stream};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::time::Duration;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::sync::mpsc;
+use tokio_util::sync::CancellationToken;
+
+/// Most starts are over by then, and need none of this.
+const START_DELAY: Duration = Duration::from_millis(250);
+/// How much is read of a connection before the real server gets it. A probe is far smaller.
+const MAX_READ_BYTES: usize = 8 << 10;
+
+/// What a starting member waits for.
+#[derive(Debug, Default)]
+pub struct Startup {
+    reason: Mutex<Option<String>>,
+    is_asked: AtomicBool,
+    /// Cancelled when the member serves clients.
+    pub finished: CancellationToken,
+}
+
+impl Startup {
+    /// Sets what `/readyz` reports.
+    pub fn set_reason(&self, reason: String) {
+        *self.reason.lock() = Some(reason);
+    }
+
+    /// Whether a probe has read the reason since the last call. Finding it out can take requests to
+    /// the peers, so it is kept current only while it is of use.
+    pub fn take_interest(&self) -> bool {
+        self.is_asked.swap(false, Relaxed)
+    }
+
+    fn readyz(&self) -> String {
+        self.is_asked.store(true, Relaxed);
+        let reason = self.reason.lock();
+        let reason = reason.as_deref().unwrap_or("preparing the data");
+        format!("[-]linearizable_read failed: {}{reason}\n", rusd_health::STARTING)
+    }
+
+    /// The status and body for a GET of `target`; `None` unless that is a probe.
+    fn response(&self, target: &str) -> Option<(StatusCode, String)> {
+        let (path, query) = target.split_once('?').unwrap_or((target, ""));
+        let has = |wanted: &str| query.split('&').any(|pair| pair.starts_with(wanted));
+        Some(match path {
+            "/livez" | "/livez/serializable_read" if has("verbose") => {
+                (StatusCode::OK, "[+]serializable_read ok\nok\n".into())
+            }
+            "/livez" | "/livez/serializable_read" => (StatusCode::OK, "ok\n".into()),
+            "/readyz" => (StatusCode::SERVICE_UNAVAILABLE, self.readyz()),
+            // The liveness probe of older charts. Other forms of `/health` wait for the member,
+            // since scripts use them to do just that.
+            "/health" if has("serializable=true") => {
+                (StatusCode::OK, r#"{"health":"true","reason":""}"#.into())
+            }
+            _ => return None,
+        })
+    }
+}
+
+/// Answers the probes on a port until `served` is cancelled. From then on the real server must
+/// accept on another clone of `port`.
+pub async fn serve(
+    port: Listener,
+    kind: ConnKind,
+    startup: Arc<Startup>,
+    served: CancellationToken,
+) {
+    let accepting = async {
+        tokio::time::sleep(START_DELAY).await;
+        loop {
+            let permit = conn_limit::acquire(kind).await;
+            let arrival = port.accept_new().await;
+            let connection = serve_one(arrival, port.returns(), startup.clone(), served.clone());
+            // It ends when its client leaves, or the port is served or closed. The permit is not
+            // needed while it waits for the real server, which takes one of its own.
+            tokio::spawn(async move {
+                let returned = connection.await;
+                drop(permit);
+                if let Some((stream, returns)) = returned {
+                    let _ = returns.send(stream).await;
+                }
+            });
+        }
+    };
+    served.run_until_cancelled(accepting).await;
+}
+
+/// Answers a probe, or returns the connection once the real server accepts.
+async fn serve_one(
+    arrival: AcceptedConnection,
+    returns: mpsc::Sender<Stream>,
+    startup: Arc<Startup>,
+    served: CancellationToken,
+) -> Option<(Stream, mpsc::Sender<Stream>)> {
+    // Probes offer both versions of HTTP, and gRPC clients only HTTP/2.
+    let opened = arrival.open_preferring(Alpn::Http1).await;
+    let mut stream = opened.inspect_err(|rejected| log_rejected(rejected, "client")).ok()?;
+    let mut received = Vec::new();
+    loop {
+        let room = MAX_READ_BYTES.saturating_sub(received.len()) as u64;
+        let is_silent = received.is_empty();
+        let mut limited = (&mut stream).take(room);
+        tokio::select! {
+            biased;
+            () = served.cancelled() => break,
+            () = returns.closed() => return None,
+            read = limited.read_buf(&mut received), if room > 0 => read.ok().filter(|count| *count > 0)?,
+            // Without a read, nothing would show that the client has left.
+            () = tokio::time::sleep(HEADER_TIMEOUT), if is_silent || room == 0 => return None,
+        };
+        if let Some((status, body)) = target_of(&received).and_then(|it| startup.response(it)) {
+            let response = format!(
+                "HTTP/1.1 {status}\r\nContent-Type: text/plain; charset=utf-8\r\n\
+                 X-Content-Type-Options: nosniff\r\nContent-Length: {}\r\n\
+                 Connection: close\r\n\r\n{body}",
+                body.len()
+            );
+            let sending =
+                async { stream.write_all(response.as_bytes()).await.and(stream.shutdown().await) };
+            let _ = tokio::time::timeout(HEADER_TIMEOUT, sending).await;
+            return None;
+        }
+    }
+    stream.unread(&received);
+    Some((stream, returns))
+}
+
+/// The path and query of a GET request of HTTP/1, once its head is complete.
+fn target_of(received: &[u8]) -> Option<&str> {
+    let head = &received[..memchr::memmem::find(received, b"\r\n\r\n")?];
+    let target = head.strip_prefix(b"GET ")?.split(|byte| *byte == b' ').next()?;
+    std::str::from_utf8(target).ok()
+}
+
+/// Makes `/readyz` say what the member waits for, on a port that is served before the clients are.
+pub fn with_readyz(router: Router, startup: Arc<Startup>) -> Router {
+    router.layer(axum::middleware::from_fn(move |request: Request, next: Next| {
+        let excludes_checks = request.uri().query().is_some_and(|query| query.contains("exclude"));
+        let is_probe = request.method() == Method::GET && request.uri().path() == "/readyz";
+        let is_starting = !startup.finished.is_cancelled();
+        let text = (is_starting && is_probe && !excludes_checks).then(|| startup.readyz());
+        async move {
+            match text {
+                Some(text) => plain_text(StatusCode::SERVICE_UNAVAILABLE, text),
+                None => next.run(request).await,
+            }
+        }
+    }))
+}
