@@ -175,6 +175,30 @@ async fn a_damaged_leader_leaves_service_but_keeps_the_quorum() {
     assert_eq!(alarms(&cluster.client(1)).await, Some(Vec::new()));
 }
 
+/// `etcdctl` uses etcd's Go client. gRPC repeats a small write, and the client a large one.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_client_with_all_endpoints_loses_no_write_to_a_damaged_member() {
+    let cluster = filled(3, &["--rusd-repair=off"]).await;
+    cluster.make_leader(0).await;
+    flip(&cluster, 2, 3, 1).await;
+    let _damaged = cluster.client(2).get(key(3)).await;
+    wait_for_condition(&cluster, 2, "unrepaired").await;
+    for _ in 0..15 {
+        let put = cluster.etcdctl(&["put", "key", "value"]);
+        assert_eq!(put.code, Some(0), "{put:?}");
+    }
+    // A connection that is open already gets a refusal that the client repeats elsewhere.
+    let url = cluster.members[2].client_url();
+    let endpoint = tonic::transport::Endpoint::from_shared(url).expect("a URL");
+    let client = Client::over(endpoint.user_agent("grpc-go/1").expect("a header").connect_lazy());
+    let small = client.put("key", "value").await.expect_err("out of service");
+    assert!(format!("{small:?}").contains("REFUSED_STREAM"), "{small:?}");
+    let large = client.put("key", vec![0; 300_000]).await.expect_err("out of service");
+    assert_eq!(large.message(), "etcdserver: rpc not supported for learner");
+    let status = cluster.etcdctl(&["endpoint", "status"]);
+    assert_eq!(status.stdout.lines().count(), 3, "{status:?}");
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn a_start_fetches_the_state_until_damage_recurs_too_often() {
     let mut cluster = filled(3, &[]).await;

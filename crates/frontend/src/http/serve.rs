@@ -10,10 +10,11 @@ use super::conn_monitor::{ConnObserver, HEADER_TIMEOUT, MonitoredConn};
 use super::h2_compat::H2Compat;
 pub use super::pings::PingPolicy;
 use super::pings::{Continuation, PingEnforcer};
-use crate::grpc::middleware::{Middleware, RequestBody};
+use crate::grpc::middleware::{Middleware, RequestBody, redirect};
 use axum::Router;
 use axum::body::Body;
-use futures::future::BoxFuture;
+use futures::future::{BoxFuture, Either};
+use futures::{FutureExt, TryFutureExt};
 use http::{Extensions, Request, Response};
 use hyper::body::Incoming;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
@@ -66,6 +67,8 @@ pub struct ConnInfo {
     /// HTTP/2 requests are simply dropped then.
     pub disconnected: CancellationToken,
     continuation: Continuation,
+    /// Ends the connection gracefully when it is cancelled.
+    closing: CancellationToken,
 }
 
 impl ConnInfo {
@@ -90,13 +93,23 @@ pub fn serve(
     options: ServeOptions,
 ) -> BoxFuture<'static, ()> {
     let streams = middleware.max_concurrent_streams();
+    let member = middleware.clone();
     let service = move |conn: &ConnInfo| {
         let middleware = middleware.for_connection(&conn.remote, conn.local, conn.extensions());
+        let closing = conn.closing.clone();
         hyper::service::service_fn(move |request: Request<Incoming>| {
-            middleware.answer(request.map(RequestBody::Connection))
+            let request = request.map(RequestBody::Connection);
+            if middleware.turns_away(&request) {
+                closing.cancel();
+                return Either::Right(middleware.clone().turn_away(request).boxed());
+            }
+            Either::Left(
+                middleware.answer(request).map_err(|never| -> h2::Error { match never {} }),
+            )
         })
     };
-    Box::pin(serve_with(port, service, builder(&options, streams), options))
+    let delay = move || member.is_out_of_service().then_some(redirect::CONNECTION_DELAY);
+    Box::pin(serve_with(port, service, delay, builder(&options, streams), options))
 }
 
 /// Serves clients without gRPC.
@@ -151,22 +164,20 @@ fn serve_annotated(
             router.clone().oneshot(request.map(Body::new))
         })
     };
-    Box::pin(serve_with(port, service, builder(&options, streams), options))
+    Box::pin(serve_with(port, service, || None, builder(&options, streams), options))
 }
 
-/// Serves a port until the shutdown. `service` makes the service for one connection.
+/// Serves a port until the shutdown. `service` makes the service for one connection, which first
+/// waits for as long as `delay` says.
 async fn serve_with<S, B>(
     port: Listener,
     service: impl Fn(&ConnInfo) -> S + Clone + Send + 'static,
+    delay: impl Fn() -> Option<Duration>,
     builder: Builder<TokioExecutor>,
     ServeOptions { endpoint, conn_kind, shutdown, grace, keep_alive, pings }: ServeOptions,
 ) where
-    S: hyper::service::Service<
-            Request<Incoming>,
-            Response = Response<B>,
-            Error = std::convert::Infallible,
-        > + Send
-        + 'static,
+    S: hyper::service::Service<Request<Incoming>, Response = Response<B>> + Send + 'static,
+    S::Error: Into<Box<dyn std::error::Error + Send + Sync>>,
     S::Future: Send + 'static,
     B: http_body::Body<Data = bytes::Bytes> + Send + 'static,
     B::Error: Into<Box<dyn std::error::Error + Send + Sync>>,
@@ -183,7 +194,11 @@ async fn serve_with<S, B>(
             accepted = accept => accepted,
         };
         let (service, builder, shutdown) = (service.clone(), builder.clone(), shutdown.clone());
+        let delay = delay();
         let connection = async move {
+            if let Some(delay) = delay {
+                tokio::time::sleep(delay).await;
+            }
             serve_one(arrival, service, builder, endpoint, pings, shutdown).await;
             drop(permit);
         };
@@ -238,12 +253,8 @@ async fn serve_one<S, B>(
     pings: PingPolicy,
     shutdown: CancellationToken,
 ) where
-    S: hyper::service::Service<
-            Request<Incoming>,
-            Response = Response<B>,
-            Error = std::convert::Infallible,
-        > + Send
-        + 'static,
+    S: hyper::service::Service<Request<Incoming>, Response = Response<B>> + Send + 'static,
+    S::Error: Into<Box<dyn std::error::Error + Send + Sync>>,
     S::Future: Send + 'static,
     B: http_body::Body<Data = bytes::Bytes> + Send + 'static,
     B::Error: Into<Box<dyn std::error::Error + Send + Sync>>,
@@ -260,6 +271,7 @@ async fn serve_one<S, B>(
         is_tls: stream.is_tls(),
         disconnected: CancellationToken::new(),
         continuation: Arc::default(),
+        closing: shutdown.child_token(),
     };
     let (service, pings) = (service(&conn), pings.tracker(conn.is_tls));
     let (io, client) = MonitoredConn::new(PingEnforcer::new(
@@ -280,7 +292,7 @@ async fn serve_one<S, B>(
         biased;
         ended = drive(connection.as_mut(), &client, &conn.disconnected) => ended,
         () = detection_timeout => return,
-        () = shutdown.cancelled() => {
+        () = conn.closing.cancelled() => {
             connection.as_mut().graceful_shutdown();
             drive(connection.as_mut(), &client, &conn.disconnected).await
         }

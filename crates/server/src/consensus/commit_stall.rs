@@ -47,12 +47,18 @@ pub enum Stall {
 pub(super) struct StallState {
     stall: parking_lot::Mutex<Option<Stall>>,
     stops_appends: AtomicBool,
+    has_hanging_disk: AtomicBool,
 }
 
 impl Consensus {
     /// Why a write through this member would not commit although it has a leader.
     pub fn stall(&self) -> Option<Stall> {
         *self.stalls.stall.lock()
+    }
+
+    /// Whether this member's disk hangs, while the other voters can serve without it.
+    pub fn has_hanging_disk(&self) -> bool {
+        self.stalls.has_hanging_disk.load(Relaxed)
     }
 
     /// Whether entries wait, and none was committed for as long as openraft's leader lease lasts.
@@ -118,7 +124,12 @@ pub async fn watch(consensus: &Consensus, liveness: &Liveness, engine: &Engine) 
         tick::next().await;
         // Time for which this process was paused says nothing about the others.
         let step = began.elapsed().min(tick::INTERVAL * 2);
-        let stall = detector.observe(step, engine.metrics().hangs(timeout));
+        let disk_hangs = engine.metrics().hangs(timeout);
+        let stall = detector.observe(step, disk_hangs);
+        consensus
+            .stalls
+            .has_hanging_disk
+            .store(disk_hangs && others_can_serve(consensus, liveness), Relaxed);
         if std::mem::replace(&mut *consensus.stalls.stall.lock(), stall) != stall {
             match stall {
                 Some(cause) => {
@@ -128,6 +139,13 @@ pub async fn watch(consensus: &Consensus, liveness: &Liveness, engine: &Engine) 
             }
         }
     }
+}
+
+/// Whether the other voters that respond, and whose disks work, are a quorum.
+fn others_can_serve(consensus: &Consensus, liveness: &Liveness) -> bool {
+    let voters = consensus.voters();
+    let working = voters.iter().filter(|id| liveness.seen(**id).is_some_and(|it| !it.disk_hangs));
+    working.count() > voters.len() / 2
 }
 
 impl StallDetector<'_> {

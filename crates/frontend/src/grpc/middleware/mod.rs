@@ -18,6 +18,7 @@ mod future;
 mod in_flight;
 mod messages;
 mod prechecks;
+pub(crate) mod redirect;
 mod services;
 mod slow_log;
 mod traced;

@@ -113,7 +113,7 @@ fn is_diagnostic(path: &str) -> bool {
 }
 
 /// The methods that show a damaged member's condition. A login is a write, which it may not apply.
-fn serves_while_damaged(path: &str) -> bool {
+pub(super) fn serves_while_damaged(path: &str) -> bool {
     (is_diagnostic(path) && path != "/etcdserverpb.Auth/Authenticate")
         || path == "/etcdserverpb.Maintenance/MoveLeader"
         || path.starts_with("/grpc.health.")
