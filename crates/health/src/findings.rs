@@ -6,12 +6,13 @@
 //! | `report.rs` | the checks' input (`CheckContext`) and output (`Finding`) |
 //! | `findings.rs` | the order of the checks, and the cluster-wide ones |
 //! | `member_checks.rs` | per-member checks: space, alarms |
+//! | `peer_checks.rs` | what the members know of each other |
 //! | `certificate_checks.rs`, `continuous_checks.rs` | certificates; the continuous backup |
 //! | `canary_checks.rs` | canaries in an etcd cluster |
 
 use super::member::{Member, Role};
-use super::member_checks;
 use super::report::{CheckContext, Finding, Step, names};
+use super::{member_checks, peer_checks};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Smaller clock skew is harmless.
@@ -25,7 +26,10 @@ impl CheckContext<'_> {
             member_checks::history_conflict(self),
             self.quorum_loss(),
             member_checks::stalls(self),
+            member_checks::overloads(self),
             self.down(),
+            peer_checks::unready(self),
+            peer_checks::links(self),
             member_checks::alarms(self),
             super::damage_checks::findings(self),
             self.inconsistencies(),
@@ -47,12 +51,12 @@ impl CheckContext<'_> {
         .concat()
     }
 
-    /// Returns the number of voters, the number of reachable voters, and the quorum size.
+    /// Returns the number of voters, the number of running voters, and the quorum size.
     fn quorum(&self) -> (usize, usize, usize) {
         let voters = || self.cluster.members.iter().filter(|member| member.is_voter);
         (
             voters().count(),
-            voters().filter(|member| member.is_reachable()).count(),
+            voters().filter(|member| member.is_running()).count(),
             voters().count() / 2 + 1,
         )
     }
@@ -78,11 +82,15 @@ impl CheckContext<'_> {
     fn quorum_loss(&self) -> Vec<Finding> {
         let (voters, up, needed) = self.quorum();
         let lost: Vec<&Member> =
-            self.cluster.members.iter().filter(|member| !member.is_reachable()).collect();
+            self.cluster.members.iter().filter(|member| !member.is_running()).collect();
         let finding = |name, text, of: &[&Member]| {
             let next = of.iter().map(|member| self.log_of(member)).collect();
             vec![Finding { name, members: names(of), text, next }]
         };
+        // Their own findings say what they wait for. Without a member list, nothing more is known.
+        if self.reachable().next().is_none() && lost.len() < self.cluster.members.len() {
+            return Vec::new();
+        }
         if !self.cluster.is_listed && up == 0 && lost.is_empty() {
             let text =
                 "Only learners responded, without a member list. Add a voter to --endpoints.";
@@ -99,6 +107,11 @@ impl CheckContext<'_> {
                      The canary's host may be cut off: check on the hosts of the etcd members."
                 );
                 vec![Finding { name: "no_majority", members: names(&lost), text, next: Vec::new() }]
+            }
+            () if up >= needed
+                && let Some(stall) = peer_checks::waits_for_all_voters(self) =>
+            {
+                vec![stall]
             }
             () if up < needed => {
                 let text = format!(

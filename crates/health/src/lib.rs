@@ -20,6 +20,7 @@ mod findings;
 mod member;
 mod member_checks;
 mod page;
+mod peer_checks;
 #[allow(missing_docs)]
 mod report;
 mod reported;

@@ -18,6 +18,8 @@ pub enum Role {
     Learner,
     /// Added to the cluster, but never started.
     Unstarted,
+    /// It runs, but serves no clients yet, or none from here.
+    Unready,
     /// Unreachable.
     #[default]
     Down,
@@ -30,6 +32,7 @@ impl Role {
             Self::Follower => "follower",
             Self::Learner => "learner",
             Self::Unstarted => "unstarted",
+            Self::Unready => "unready",
             Self::Down => "down",
         }
     }
@@ -95,6 +98,13 @@ pub struct Member {
     pub history_conflicts: Option<u64>,
     /// Whether a write through it would not commit, although it has a leader.
     pub are_writes_stalled: Option<bool>,
+    /// Whether it refuses writes that would not finish in time.
+    pub is_overloaded: Option<bool>,
+    /// Hex IDs of the members that do not respond to its pings.
+    pub unreachable_peers: Vec<String>,
+    /// Whether it knows that no leader can be elected without all voters.
+    #[serde(skip)]
+    pub needs_all_voters: bool,
     /// How far back its history reaches, at least.
     pub history_age_secs: Option<u64>,
     /// When its scrub last completed a pass.
@@ -153,7 +163,20 @@ impl Member {
     }
 
     pub fn is_reachable(&self) -> bool {
-        !matches!(self.role, Role::Down | Role::Unstarted)
+        !matches!(self.role, Role::Down | Role::Unstarted | Role::Unready)
+    }
+
+    /// Whether its process runs, even if it serves no clients.
+    pub fn is_running(&self) -> bool {
+        self.is_reachable() || self.role == Role::Unready
+    }
+
+    /// Reads what it knows of the other members.
+    pub fn read_peers(&mut self, page: &HttpResponse) {
+        let ids = |name, label| page.labels(name, label).map(str::to_owned).collect();
+        self.connected = ids("etcd_network_active_peers", "Remote");
+        self.unreachable_peers = ids("rusd_peer_unreachable", "peer");
+        self.needs_all_voters = page.metric("rusd_election_needs_all_voters") == Some(1.0);
     }
 
     pub fn read_metrics(&mut self, page: &HttpResponse) {
@@ -171,8 +194,7 @@ impl Member {
         self.is_canary = self.canary.is_some();
         self.is_voter &= self.role != Role::Learner || self.is_canary;
         self.has_leader = is("etcd_server_has_leader");
-        self.connected =
-            page.labels("etcd_network_active_peers", "Remote").map(str::to_owned).collect();
+        self.read_peers(page);
         self.version = page.label("etcd_server_version").map(str::to_owned);
         self.rusd_version = page.label("rusd_server_version").map(str::to_owned);
         self.revision =
@@ -185,6 +207,7 @@ impl Member {
         self.disk_low_bytes = size("rusd_disk_low_bytes");
         self.history_conflicts = size("rusd_history_conflicts");
         self.are_writes_stalled = size("rusd_writes_stalled").map(|stalled| stalled > 0);
+        self.is_overloaded = size("rusd_overloaded").map(|overloaded| overloaded > 0);
         self.history_age_secs = size("rusd_history_age_seconds");
         self.last_scrub =
             page.metric("rusd_scrub_last_pass").map(|at| at as i64).filter(|at| *at > 0);

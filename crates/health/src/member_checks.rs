@@ -47,6 +47,19 @@ pub fn stalls(context: &CheckContext<'_>) -> Vec<Finding> {
     vec![Finding { name: "writes_stalled", members, text, next }]
 }
 
+/// Reports the members that refuse writes because too many wait.
+pub fn overloads(context: &CheckContext<'_>) -> Vec<Finding> {
+    let of = |member: &Member| {
+        let text = format!(
+            "Overload on {}: more writes arrive than the cluster applies, so some are refused. \
+             Find the client that sends them.",
+            member.name
+        );
+        finding("overloaded", member, text, vec![context.connection.rusd("top")])
+    };
+    context.reachable().filter(|member| member.is_overloaded == Some(true)).map(of).collect()
+}
+
 pub fn scrubs(context: &CheckContext<'_>) -> Vec<Finding> {
     let of = |member: &Member| {
         let text = format!(

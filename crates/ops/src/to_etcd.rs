@@ -416,7 +416,7 @@ fn check_members(cluster: &Cluster, Report { lines, obstacles, .. }: &mut Report
                 "{name} was added, but has not started. Start it, or run `etcdctl member remove \
                  {id}`"
             )),
-            Role::Down => obstacles.push(format!(
+            Role::Down | Role::Unready => obstacles.push(format!(
                 "{name} is unreachable ({error}), which makes the outage longer. Start or replace \
                  it, unless it is converted and waits for a quorum"
             )),

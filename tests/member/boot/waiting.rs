@@ -1,8 +1,10 @@
 //! Startup progress messages: a member that can't serve yet logs each peer it waits for, with its
 //! address and the result of probing it.
 
+use rusd_testkit::client::{Client, http_request};
 use rusd_testkit::cluster::Cluster;
-use rusd_testkit::{eventually, ports, tool};
+use rusd_testkit::process::run;
+use rusd_testkit::{TEST_TIMEOUT, eventually, ports, rusd, tool};
 
 /// Waits for a log message that starts with `begin` and satisfies `fits`. Returns the last one.
 async fn wait_logged(
@@ -50,6 +52,50 @@ async fn a_restarted_member_without_a_leader_names_the_others() {
     assert!(text.contains("m0 at ") && text.contains("m1 at "), "{text}");
     cluster.start(0);
     cluster.wait_ready(2).await;
+}
+
+/// A takeover waits before the store is open, and a restarted member after that.
+#[tokio::test]
+async fn probes_get_responses_while_requests_wait() {
+    for first_program in [tool("etcd"), rusd()] {
+        let mut cluster = Cluster::prepare(3, &[]);
+        let metrics_url = format!("http://127.0.0.1:{}", ports::free());
+        cluster.members[0].flags.push(format!("--listen-metrics-urls={metrics_url}"));
+        for member in &mut cluster.members {
+            member.binary = first_program.clone();
+        }
+        cluster.start_all();
+        cluster.wait_all().await;
+        for member in 0..3 {
+            cluster.kill(member);
+            cluster.members[member].binary = rusd();
+        }
+        cluster.start(0);
+        let client_url = cluster.members[0].client_url();
+        for url in [&client_url, &metrics_url] {
+            let get = async |path| {
+                let response = http_request(url, "GET", path, "");
+                tokio::time::timeout(TEST_TIMEOUT, response).await.expect(path)
+            };
+            assert_eq!(eventually("/livez", || get("/livez")).await, (200, "ok\n".into()));
+            assert_eq!(eventually("/health", || get("/health?serializable=true")).await.0, 200);
+            let explains = |(code, text): &(u16, String)| *code == 503 && text.contains("voters");
+            eventually("the reason", || async { get("/readyz").await.filter(explains) }).await;
+        }
+        let mut command = std::process::Command::new(rusd());
+        command.args(["status", "--endpoints", &client_url]);
+        let status = run(command, TEST_TIMEOUT);
+        assert!(status.stdout.contains("runs, but is still starting: waiting"), "{status:?}");
+        // These connect while the member waits, and get their responses from the real server.
+        let client = Client::long_timeout(&client_url);
+        let version = http_request(&client_url, "GET", "/version", "");
+        let (status, version, ()) = tokio::join!(client.status(), version, async {
+            // The port accepts connections in order.
+            http_request(&client_url, "GET", "/livez", "").await.expect("a response");
+            cluster.start(1);
+        });
+        assert!(status.is_ok() && version.is_some_and(|(code, _)| code == 200), "{status:?}");
+    }
 }
 
 /// Each peer URL points at something other than the expected member.

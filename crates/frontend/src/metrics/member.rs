@@ -20,6 +20,16 @@ pub(super) fn read(page: &mut Page, server: &Server) {
         "1 while a write through this member would not commit, although it has a leader.",
         status.leader != 0 && server.consensus.stall().is_some(),
     );
+    flag(
+        "rusd_overloaded",
+        "1 while writes wait for admission, and some are refused.",
+        server.propose.is_overloaded(),
+    );
+    flag(
+        "rusd_election_needs_all_voters",
+        "1 while there is no leader because a new member's vote counts only with all voters.",
+        peer_diagnosis::needs_all_voters(server),
+    );
     let is_leader = status.leader == server.identity.member_id;
     flag(
         "etcd_server_is_leader",
@@ -187,6 +197,7 @@ fn info_metrics(page: &mut Page, server: &Server) {
     )
     .add(&[("server_id", &id)], 1.0);
     features(page, server);
+    unreachable_peers(page, server);
     let mut alarms = page.gauges(
         "etcd_debugging_server_alarms",
         "Alarms for every member in cluster. 1 for 'server_id' label with current ID.",
@@ -197,6 +208,19 @@ fn info_metrics(page: &mut Page, server: &Server) {
             ("server_id", &format!("{:x}", alarm.member_id)),
         ];
         alarms.add(&labels, 1.0);
+    }
+}
+
+fn unreachable_peers(page: &mut Page, server: &Server) {
+    let mut family = page.gauges(
+        "rusd_peer_unreachable",
+        "1 for each member that does not respond to this member's pings.",
+    );
+    let mut peers = server.consensus.links().table.ids();
+    peers.sort_unstable();
+    for id in peers.into_iter().filter(|id| *id != server.identity.member_id) {
+        let is_unreachable = server.members.presence().gone(id).is_some();
+        family.add(&[("peer", &format!("{id:x}"))], f64::from(u8::from(is_unreachable)));
     }
 }
 

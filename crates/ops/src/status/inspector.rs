@@ -2,6 +2,7 @@
 //! offset.
 
 use futures::future::{join, join_all, select_ok};
+use rusd_client::http1;
 use rusd_client::pb::StatusResponse;
 use rusd_ctl::client::{
     Client, EndpointConnector, HttpResponse, NO_RESPONSE, RpcError, connector, http_get,
@@ -9,7 +10,7 @@ use rusd_ctl::client::{
 };
 use rusd_ctl::exit::Outcome;
 use rusd_ctl::settings::{Settings, TlsSettings};
-use rusd_transport::{Stream, port_is_open};
+use rusd_transport::{Stream, port_is_open, slow_lookup};
 use std::io;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use tokio::time::{Instant, timeout};
@@ -17,6 +18,10 @@ use tokio::time::{Instant, timeout};
 /// Timeout for follow-up connections, such as checking whether the port is open after a member
 /// timed out.
 const PROBE_TIMEOUT: Duration = Duration::from_millis(500);
+/// Timeout for `/readyz` of a member that has not responded. A starting one responds from memory.
+const STARTUP_PROBE_TIMEOUT: Duration = Duration::from_secs(1);
+/// `/readyz` has a line for each check.
+const MAX_READYZ_BYTES: usize = 64 << 10;
 /// Maximum lag of the HTTP `Date` header: it is cached for a second and truncated to whole seconds.
 const DATE_LAG_SECS: f64 = 2.0;
 
@@ -112,6 +117,23 @@ impl Inspector {
         }
     }
 
+    /// Fetches a member's `/metrics`.
+    pub async fn metrics(&self, endpoint: &str) -> Option<HttpResponse> {
+        let (_, mut stream) = self.dial(endpoint).await.ok()?;
+        timeout(self.timeout_per_member, http_get(&mut stream, "/metrics")).await.ok()?.ok()
+    }
+
+    /// What the member at this endpoint waits for, if it is starting.
+    pub async fn startup_wait(&self, endpoint: &str) -> Option<String> {
+        let request = async {
+            let mut stream = self.connector.dial_http(endpoint).await.ok()?;
+            http1::get(&mut stream, "localhost", "/readyz", MAX_READYZ_BYTES).await.ok()
+        };
+        let response = timeout(STARTUP_PROBE_TIMEOUT, request).await.ok()??;
+        let text = String::from_utf8_lossy(response.body());
+        Some(text.split_once(rusd_health::STARTING)?.1.trim_end().to_owned())
+    }
+
     /// Diagnoses why an endpoint gave no usable response.
     async fn explain(&self, endpoint: &str, why: String) -> String {
         let url = self.connector.url(endpoint);
@@ -148,6 +170,7 @@ impl Inspector {
                     .and_then(|stream| Some(stream.remote().certificate.as_ref()?.valid_secs.1));
                 Err(Unreachable { certificate_ends, ..silent(without_errno(&error)) })
             }
+            Err(_) if let Some(lookup) = slow_lookup(&[self.url(endpoint)]) => Err(silent(lookup)),
             Err(_) if port_is_open(&[self.connector.url(endpoint)], PROBE_TIMEOUT).await => {
                 Err(silent(self.no_response_message()))
             }

@@ -4,6 +4,7 @@
 //! ```text
 //! cluster.rs: endpoints -> members -> inspector.rs: probes each, concurrently
 //!   -> member.rs: per-member status; foreign.rs: endpoints of other clusters
+//!   -> peers.rs: what the members know of each other
 //!   -> rusd-health: health checks
 //!   -> show.rs: text, or JSON
 //! ```
@@ -16,6 +17,7 @@ mod foreign;
 mod inspector;
 pub(crate) mod local;
 mod member;
+mod peers;
 mod show;
 #[cfg(test)]
 mod tests;
@@ -96,11 +98,16 @@ pub async fn check(
     }
     member.apply(&mut call);
     let connection = connection_args(&call);
-    let inspect =
-        async { inspect_cluster(&Inspector::new(call.settings().await?, PROBE_TIMEOUT)?).await };
+    let inspect = async { observe(&Inspector::new(call.settings().await?, PROBE_TIMEOUT)?).await };
     let cluster = inspect.await.map_err(|exit| CheckError(exit.to_string()))?;
     let now_secs = chrono::Utc::now().timestamp();
     Ok(CheckContext { cluster: &cluster, connection: &connection, now_secs }.findings())
+}
+
+async fn observe(inspector: &Inspector) -> Outcome<Cluster> {
+    let mut cluster = inspect_cluster(inspector).await?;
+    peers::consult(inspector, &mut cluster).await;
+    Ok(cluster)
 }
 
 fn path() -> CommandPath {
@@ -135,7 +142,7 @@ async fn status(mut call: Invocation) -> Outcome {
     }
     let probe_timeout =
         if call.flags.is_set("command-timeout") { settings.command_timeout } else { PROBE_TIMEOUT };
-    let cluster = inspect_cluster(&Inspector::new(settings, probe_timeout)?).await?;
+    let cluster = observe(&Inspector::new(settings, probe_timeout)?).await?;
     let now_secs = chrono::Utc::now().timestamp();
     let findings = CheckContext { cluster: &cluster, connection: &connection, now_secs }.findings();
     if format == Format::Json {
@@ -193,7 +200,8 @@ Exits with 0 if the cluster is healthy, and 1 if something needs attention.
   is_well, has_majority
   members[]
     name, id, is_voter, peer_urls, client_urls, endpoint, error, version
-    role              leader, follower, learner, unstarted or down
+    role              leader, follower, learner, unstarted, down, or unready
+                      for a member that runs but gives clients no response
     program           rusd or etcd; rusd_version is null for an etcd
     revision, raft_term, raft_applied_index, behind_entries
     db_size_bytes, db_size_in_use_bytes, quota_bytes
@@ -203,7 +211,9 @@ Exits with 0 if the cluster is healthy, and 1 if something needs attention.
     hash              hash, revision, compact_revision
     alarms[]          name, member_id
     history_conflicts how many peers hold another history of the cluster
-    are_writes_stalled, last_scrub, is_scrub_failing, history_age_secs
+    unreachable_peers[] IDs of the members that do not respond to its pings
+    is_overloaded, are_writes_stalled
+    last_scrub, is_scrub_failing, history_age_secs
     damage            null, repairing, verifying, blocked, only_copy, unrepaired
     repair_percent    how much of a peer's state it has fetched
     recent_repairs    in the last 24 hours
@@ -233,5 +243,6 @@ member_unstarted, versions_differ, clocks_differ, learner_ready, even_voters,
 store_loose, clusters_differ, backup, continuous_backup,
 continuous_backup_unverified, continuous_backup_retention,
 continuous_backup_unset, canary_stopped, canary_promoted, canary_unverified,
-etcd_diverged, history_conflict.
+etcd_diverged, history_conflict, link_down, member_unready, overloaded,
+waits_for_all_voters.
 ";

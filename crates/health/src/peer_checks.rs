@@ -1,0 +1,66 @@
+//! Health checks from what the members know of each other: links that are down, members that run
+//! without serving, and an election that waits for all voters.
+
+use super::member::{Member, Role};
+use super::report::{CheckContext, Finding, names};
+
+/// Reports each pair of running members of which one cannot reach the other. The cluster serves
+/// meanwhile, but the loss of a third member may end its quorum.
+pub fn links(context: &CheckContext<'_>) -> Vec<Finding> {
+    let members = &context.cluster.members;
+    let running: Vec<&Member> =
+        members.iter().filter(|it| it.is_running() && !it.is_canary).collect();
+    let misses = |from: &Member, to: &Member| from.unreachable_peers.contains(&to.id);
+    let mut found = Vec::new();
+    for (at, one) in running.iter().enumerate() {
+        for other in &running[at + 1..] {
+            let (from, to) = if misses(one, other) { (one, other) } else { (other, one) };
+            if !misses(from, to) {
+                continue;
+            }
+            let text = format!(
+                "Link down: {} cannot reach {} at {}, although both run. The loss of another \
+                 member may stop the cluster. Check DNS, the firewall and the peer certificates.",
+                from.name,
+                to.name,
+                to.peer_urls.join(", ")
+            );
+            let next = vec![context.log_of(from)];
+            found.push(Finding { name: "link_down", members: names(&[from, to]), text, next });
+        }
+    }
+    found
+}
+
+/// Reports the members that run, but give clients no response.
+pub fn unready(context: &CheckContext<'_>) -> Vec<Finding> {
+    let finding = |member: &Member| Finding {
+        name: "member_unready",
+        members: vec![member.name.clone()],
+        text: format!(
+            "Member {} runs, but {}.",
+            member.name,
+            member.error.as_deref().unwrap_or_default()
+        ),
+        next: vec![context.log_of(member)],
+    };
+    context.cluster.members.iter().filter(|it| it.role == Role::Unready).map(finding).collect()
+}
+
+/// Explains a missing leader, if the running voters are a quorum only with a new member.
+pub fn waits_for_all_voters(context: &CheckContext<'_>) -> Option<Finding> {
+    let members = &context.cluster.members;
+    let missing: Vec<&Member> =
+        members.iter().filter(|it| it.is_voter && !it.is_running()).collect();
+    if missing.is_empty() || !members.iter().any(|member| member.needs_all_voters) {
+        return None;
+    }
+    let text = format!(
+        "No leader: the election waits for all voters, and {0} cannot be reached. The quorum needs \
+         a new member, whose vote could lose writes that only {0} has. Start {0}. Only if that is \
+         lost for good, stop the new member, and start the member with the newest data with \
+         --force-new-cluster, once.",
+        names(&missing).join(", ")
+    );
+    Some(Finding { name: "waits_for_all_voters", members: names(&missing), text, next: Vec::new() })
+}
