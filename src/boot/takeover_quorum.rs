@@ -61,7 +61,7 @@ pub async fn wait(
         .iter()
         .filter(|member| member.id != stored.member_id && voters.contains(&member.id))
         .collect();
-    let probe = |member| runs_rusd(dialer, member, stored.cluster_id);
+    let probe = |member| runs_rusd(dialer, member, stored, progress);
     tokio::select! {
         () = wait_until_running(&others, needed, probe) => {}
         () = serving.count().then(|_| std::future::pending()) => {}
@@ -105,13 +105,30 @@ async fn wait_until_running<P: Copy, F: Future<Output = bool>>(
     std::future::pending().await
 }
 
-/// Whether a rusd of this cluster responds at the member's URLs, also in HTTP/2.
-async fn runs_rusd(dialer: &Dialer, member: &InitialMember, cluster_id: u64) -> bool {
+/// Whether a rusd of this cluster responds at the member's URLs, also in HTTP/2, and would accept
+/// this member.
+async fn runs_rusd(
+    dialer: &Dialer,
+    member: &InitialMember,
+    stored: &StoredIdentity,
+    progress: &StartupProgress,
+) -> bool {
     let found = remote::first(dialer, &member.peer_urls, REQUEST_TIMEOUT).await;
-    if !found.is_some_and(|remote| remote.protocol.is_some() && remote.cluster_id == cluster_id) {
+    if !found
+        .is_some_and(|remote| remote.protocol.is_some() && remote.cluster_id == stored.cluster_id)
+    {
         return false;
     }
     for url in &member.peer_urls {
+        let bound = tokio::time::timeout(REQUEST_TIMEOUT, remote::bound_members(dialer, url)).await;
+        let Ok(Ok(bound)) = bound else { continue };
+        if bound.contains(&stored.member_id) {
+            let error =
+                CheckError::GivenUp { rusd: member.name.clone(), etcd: "this member".into() };
+            progress
+                .bootstrap_wait(Some(format!("{error}. etcd can still start on this data dir")));
+            return false;
+        }
         match http2::passes(dialer, url, true).await {
             Ok(true) => return true,
             Ok(false) => tracing::warn!("{}", CheckError::NoHttp2(url.clone())),

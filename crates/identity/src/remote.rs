@@ -49,6 +49,10 @@ pub const PROTOCOL_HEADER: &str = "X-Rusd-Protocol";
 /// Header with the election flags: `HEARTBEAT-TIMEOUT` in ms. They should be equal on all members.
 pub const TIMING_HEADER: &str = "X-Rusd-Timing";
 
+/// Header with the hex IDs of the members that have served with a data dir of rusd's. Older
+/// releases omit it.
+pub const BOUND_HEADER: &str = "X-Rusd-Bound";
+
 /// Returns this release's value of [`PROTOCOL_HEADER`]. `oldest_reader` is the oldest protocol that
 /// can read the cluster's log.
 pub fn protocol_header(oldest_reader: u32) -> String {
@@ -185,6 +189,17 @@ pub async fn members(dialer: &Dialer, url: &str) -> Result<RemoteCluster, PeerHt
         Some((oldest.parse().ok()?, newest.parse().ok()?))
     });
     Ok(RemoteCluster { cluster_id, members: serde_json::from_slice(response.body())?, protocol })
+}
+
+/// The members that the rusd at this URL knows by a data dir of rusd's. It rejects them with any
+/// other data dir, including one that is converted from etcd's again.
+///
+/// # Errors
+/// The peer gives no valid response.
+pub async fn bound_members(dialer: &Dialer, url: &str) -> Result<Vec<u64>, PeerHttpError> {
+    let response = get(dialer, url, "/members").await?;
+    let ids = response.headers().get(BOUND_HEADER).and_then(|value| value.to_str().ok());
+    Ok(ids.unwrap_or_default().split(',').flat_map(|id| u64::from_str_radix(id, 16)).collect())
 }
 
 async fn version(dialer: &Dialer, url: &str) -> Result<String, PeerHttpError> {

@@ -64,6 +64,12 @@ pub enum CheckError {
         "a proxy at {0} does not pass HTTP/2 through, which rusd's peers need. Make it forward TCP"
     )]
     NoHttp2(String),
+    #[error(
+        "member {rusd} runs rusd from an earlier migration, which was given up on {etcd}. That rusd \
+         would reject the members that are converted again. If etcd serves, stop it, and replace it \
+         with a new etcd member. If rusd serves, replace {etcd} with a new rusd member instead"
+    )]
+    GivenUp { rusd: String, etcd: String },
 }
 
 impl CheckError {
@@ -74,7 +80,7 @@ impl CheckError {
                 error,
                 TakeOverError::Log(LogError::Undecided { .. } | LogError::Missing { .. })
             ),
-            Self::HashesDiffer { .. } | Self::NoHttp2(_) => true,
+            Self::HashesDiffer { .. } | Self::NoHttp2(_) | Self::GivenUp { .. } => true,
             _ => false,
         }
     }

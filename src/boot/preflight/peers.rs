@@ -43,6 +43,7 @@ pub async fn check(
         view.iter().try_for_each(|(_, view)| compare_lists(survey, member, view))?;
     }
     let (mut etcds, mut migrated_voters) = (Vec::new(), 0);
+    let mut rusds = Vec::new();
     for (member, view) in members.iter().zip(views) {
         let (url, view) = view?;
         let runs_rusd = view.protocol.is_some();
@@ -55,6 +56,7 @@ pub async fn check(
         }
         if runs_rusd {
             migrated_voters += usize::from(survey.voters.contains(&member.id));
+            rusds.push((member, url));
         } else {
             etcds.push(InitialMember { peer_urls: vec![url.clone()], ..member.clone() });
         }
@@ -63,7 +65,19 @@ pub async fn check(
         "{} members have the same list, and no proxy is seen to block HTTP/2",
         members.len()
     );
-    if migrated_voters > survey.voters.len() / 2 {
+    let has_rusd_quorum = migrated_voters > survey.voters.len() / 2;
+    // A quorum of rusd needs no other member, so there only this one must be welcome.
+    let needed = etcds.iter().filter(|member| member.id == own || !has_rusd_quorum);
+    for (member, url) in rusds {
+        let bound = timeout(REQUEST_TIMEOUT, remote::bound_members(dialer, url)).await;
+        let bound = bound
+            .map_err(|error| unseen(member, &error))?
+            .map_err(|error| unseen(member, &error))?;
+        if let Some(returned) = needed.clone().find(|etcd| bound.contains(&etcd.id)) {
+            return Err(CheckError::GivenUp { rusd: label(member), etcd: label(returned) });
+        }
+    }
+    if has_rusd_quorum {
         // The remaining etcds have no leader, and stay at different revisions.
         return Ok(format!("{seen}; a quorum runs rusd already"));
     }

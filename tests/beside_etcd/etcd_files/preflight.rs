@@ -57,6 +57,41 @@ async fn assert_refused(cluster: &Cluster, text: &str) {
     assert_untouched(cluster);
 }
 
+/// The remaining rusd knows member 0 by its first converted data dir, so the two are no quorum.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_second_takeover_beside_a_leftover_rusd_is_refused() {
+    let mut cluster = etcd_cluster(3, &[]);
+    serve(&mut cluster).await;
+    let switch = async |cluster: &mut Cluster, member: usize, program| {
+        cluster.terminate(member).await;
+        cluster.members[member].binary = program;
+        cluster.start(member);
+    };
+    for member in [0, 1] {
+        switch(&mut cluster, member, rusd()).await;
+    }
+    for member in [0, 1] {
+        cluster.wait_ready(member).await;
+    }
+    cluster.terminate(0).await;
+    let mut back = Command::new(rusd());
+    back.args(["to-etcd", "--version=3.7", "--data-dir"]).arg(&cluster.members[0].data_dir);
+    assert_eq!(run(back, TEST_TIMEOUT).code, Some(0));
+    cluster.members[0].binary = tool("etcd");
+    cluster.start(0);
+    cluster.wait_ready(0).await;
+    assert_dry_run(&cluster, 1, "which was given up");
+
+    // Without the dry run the takeover waits, and leaves the way back open.
+    switch(&mut cluster, 0, rusd()).await;
+    let process = &*cluster.members[0].process();
+    let has_said = || async { process.log().contains("which was given up").then_some(()) };
+    eventually("it says why it waits", has_said).await;
+    switch(&mut cluster, 0, tool("etcd")).await;
+    let client = client(&cluster);
+    retry("a write through etcd", || client.put("key", VALUE)).await;
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn a_damaged_member_is_found() {
     let mut cluster = etcd_cluster(2, &[]);

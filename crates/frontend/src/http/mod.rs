@@ -326,6 +326,11 @@ async fn members(State(server): State<Arc<Server>>) -> Response {
     {
         response.headers_mut().insert(remote::PROTOCOL_HEADER, range);
     }
+    let bound = server.state.members().into_iter().filter(|member| member.data_dir_id != 0);
+    let bound: Vec<String> = bound.map(|member| format!("{:x}", member.id)).collect();
+    if let Ok(bound) = HeaderValue::try_from(bound.join(",")) {
+        response.headers_mut().insert(remote::BOUND_HEADER, bound);
+    }
     let timing = format!(
         "{}-{}",
         server.config.heartbeat_interval.as_millis(),
