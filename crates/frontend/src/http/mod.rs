@@ -175,15 +175,14 @@ fn revisions_router(server: Arc<Server>) -> Router {
         .layer(axum::middleware::from_fn(only_get))
 }
 
-/// Returns this member's samples of (age in seconds, revision).
+/// Returns this member's samples of (likely age in seconds, revision), and their least ages.
 async fn revisions(State(server): State<Arc<Server>>) -> Response {
-    let ages: Vec<_> = server
-        .revision_times
-        .ages()
-        .into_iter()
-        .map(|(ago, revision)| (ago.as_secs_f64(), revision))
-        .collect();
-    axum::Json(json!({"known_seconds": ages.first().map_or(0.0, |(oldest, _)| *oldest), "revisions": ages})).into_response()
+    let samples = server.revision_times.both_ages();
+    let ages: Vec<_> = samples.iter().map(|it| (it.likely.as_secs_f64(), it.revision)).collect();
+    let least: Vec<_> = samples.iter().map(|it| it.least.as_secs_f64()).collect();
+    let known = ages.first().map_or(0.0, |(oldest, _)| *oldest);
+    axum::Json(json!({"known_seconds": known, "revisions": ages, "least_seconds": least}))
+        .into_response()
 }
 
 /// Builds a plain text response with `nosniff`, like Go's `http.Error`.

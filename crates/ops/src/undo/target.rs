@@ -30,6 +30,9 @@ pub struct RevisionTimes {
     known_seconds: f64,
     /// Pairs of an age in seconds and the revision current at that time, oldest first.
     revisions: Vec<(f64, i64)>,
+    /// For each of them, the age by the member's running time alone. Older releases omit it.
+    #[serde(default)]
+    least_seconds: Vec<f64>,
 }
 
 impl RevisionTimes {
@@ -38,6 +41,14 @@ impl RevisionTimes {
         let (seconds, revision) =
             self.revisions.iter().rfind(|(seconds, _)| *seconds >= ago.as_secs_f64())?;
         Some((*revision, Duration::try_from_secs_f64(*seconds).ok()?))
+    }
+
+    /// Whether the choice of [`Self::before`] rests on a system clock that nothing confirms. The
+    /// member was down or asleep meanwhile, or its clock was set, and it cannot tell which.
+    fn is_uncertain(&self, ago: Duration) -> bool {
+        let chosen = self.revisions.iter().rposition(|(seconds, _)| *seconds >= ago.as_secs_f64());
+        let least = chosen.and_then(|index| self.least_seconds.get(index));
+        least.is_some_and(|least| least + tolerance(ago).as_secs_f64() < ago.as_secs_f64())
     }
 
     /// A lower bound on a revision's age; `None` if it predates all samples.
@@ -103,9 +114,9 @@ async fn at(
     };
     let nearest = times
         .iter()
-        .filter_map(|times| times.before(ago))
-        .max_by_key(|(revision, age)| (*revision, Reverse(*age)));
-    let Some((revision, age)) = nearest else {
+        .filter_map(|times| Some((times.is_uncertain(ago), times.before(ago)?)))
+        .max_by_key(|(is_uncertain, (revision, age))| (!is_uncertain, *revision, Reverse(*age)));
+    let Some((is_uncertain, (revision, age))) = nearest else {
         let known = format_duration(Duration::from_secs(longest as u64));
         return fail(
             FAILED,
@@ -117,17 +128,25 @@ async fn at(
     };
     let (requested, sample_age) =
         (format_duration(ago), format_duration(Duration::from_secs(age.as_secs())));
-    if !is_too_old(age, ago) {
+    if !is_too_old(age, ago) && !is_uncertain {
         rusd_ctl::print::stderr_line(format_args!(
             "{sample_age} ago the current revision was {revision}."
         ));
         return Ok(revision);
     }
-    // Either nothing was written in between, or it was not sampled.
-    let message = format!(
-        "the latest known revision from at least {requested} ago is {revision}, sampled \
-         {sample_age} ago"
-    );
+    let message = if is_uncertain {
+        format!(
+            "the time is uncertain, because the members were down or asleep since then, or their \
+             clocks were set. If the clocks are right, the revision was {revision}, sampled \
+             {sample_age} ago"
+        )
+    } else {
+        // Either nothing was written in between, or it was not sampled.
+        format!(
+            "the latest known revision from at least {requested} ago is {revision}, sampled \
+             {sample_age} ago"
+        )
+    };
     if confirmation == Confirmation::Yes {
         return fail(
             FAILED,
@@ -142,7 +161,12 @@ async fn at(
 
 /// Whether a sample of this age is so much older than `ago` that the operator may not want it.
 fn is_too_old(age: Duration, ago: Duration) -> bool {
-    age.saturating_sub(ago) > MAX_SAMPLE_GAP.max(ago / 10)
+    age.saturating_sub(ago) > tolerance(ago)
+}
+
+/// By how much the chosen moment may differ from `ago`.
+fn tolerance(ago: Duration) -> Duration {
+    MAX_SAMPLE_GAP.max(ago / 10)
 }
 
 /// Once one member has sent its samples, another that hangs delays the command only this long.
@@ -214,4 +238,13 @@ fn sample_may_be_slightly_older_than_requested() {
         [(11, 1), (12, 1), (330, 300), (331, 300)].map(|(age, ago)| is_too_old(age, ago)),
         [false, true, false, true]
     );
+}
+
+#[test]
+fn a_time_across_a_sleep_or_a_step_of_the_clock_is_uncertain() {
+    let page = r#"{"known_seconds":28900,"revisions":[[28900,7],[28830,9],[20,12]],
+        "least_seconds":[100,30,20]}"#;
+    let times = read(page).expect("a valid response");
+    let is_uncertain = |seconds| times.is_uncertain(Duration::from_secs(seconds));
+    assert_eq!([15, 35, 60, 28_830].map(is_uncertain), [false, false, true, true]);
 }
