@@ -69,7 +69,8 @@ pub fn format_mib(bytes: u64) -> String {
 /// The space on the file system containing `path`; `None` if unknown.
 pub fn disk_space(path: &Path) -> Option<Space> {
     let space = rusd_sys::system().disk_space(path).ok()?;
-    Some(Space { total: space.total, free: space.free })
+    // ramfs and some FUSE file systems have no size, and report 0 of 0 blocks.
+    (space.total > 0).then_some(Space { total: space.total, free: space.free })
 }
 
 /// Bytes available to this process on the file system containing `path`; `None` if unknown.
@@ -86,6 +87,13 @@ mod tests {
         const MIB: u64 = 1 << 20;
         let low = |total_mib: u64| Space { total: total_mib * MIB, free: 0 }.low() / MIB;
         assert_eq!([64, 200, 384, 1000, 10_000, 1_000_000].map(low), [16, 50, 64, 100, 128, 128]);
+    }
+
+    /// procfs reports the same as ramfs, and needs no mount.
+    #[cfg(target_os = "linux")]
+    #[test]
+    fn a_file_system_without_a_size_is_not_full() {
+        assert_eq!(disk_space(Path::new("/proc")), None);
     }
 
     #[test]

@@ -7,7 +7,7 @@ use rusd_etcdfiles::bolt::read::Database;
 use rusd_etcdfiles::wal::{self, Log};
 use rusd_identity::{self as identity, StoredIdentity};
 use rusd_snapshot::contents;
-use rusd_storage::engine::Space;
+use rusd_storage::engine::{Space, disk_space};
 use std::fs::{self, File};
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
@@ -71,9 +71,7 @@ impl TakeOver {
 
     fn require_room(&self, bytes: impl FnOnce(Space) -> u64) -> Result<(), TakeOverError> {
         let path = &self.data_dir;
-        let found =
-            rusd_sys::system().disk_space(path).map_err(failed("get the free space of", path))?;
-        let space = Space { total: found.total, free: found.free };
+        let Some(space) = disk_space(path) else { return Ok(()) };
         let needed = bytes(space).saturating_add(space.low().max(wal::write::SEGMENT_BYTES));
         if needed > space.free {
             return Err(TakeOverError::NoRoom { path: path.clone(), needed, free: space.free });

@@ -23,6 +23,7 @@ pub mod follow;
 mod interpreter;
 mod log;
 mod members;
+mod move_aside;
 mod old_segments;
 mod prior;
 pub(crate) mod requests;
@@ -448,7 +449,7 @@ impl PreparedTakeover {
         identity::bootstrap::record_wal_dir(&takeover.staging_dir(), takeover.wal_dir.as_deref());
         identity::save(&takeover.staging_dir(), &stored)?;
         let (member, aside) = (takeover.member(), free_name(&takeover.data_dir));
-        rename(&member, &aside)?;
+        move_aside::move_aside(&member, &aside)?;
         takeover.rename_open_store(&opened)?;
         takeover.set_segments_aside();
         let member_id = format!("{:x}", stored.member_id);
