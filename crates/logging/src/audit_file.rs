@@ -28,7 +28,8 @@ impl AuditFile {
     pub fn prepare(config: &AuditConfig) -> io::Result<()> {
         let path = Path::new(&config.path);
         // Opening a pipe would wait for its reader.
-        if path.metadata().is_ok_and(|found| !found.is_file() && !found.is_dir()) {
+        let is_special = path.metadata().is_ok_and(|found| !found.is_file() && !found.is_dir());
+        if is_special || standard_stream(&config.path).is_some() {
             return Ok(());
         }
         path.parent().map_or(Ok(()), rusd_sys::private_directory)?;
@@ -38,7 +39,8 @@ impl AuditFile {
     /// Starts the writer.
     pub fn open(config: &AuditConfig) -> Self {
         let dropped = Arc::new(AtomicU64::new(0));
-        let file = LogFile::rotated(&config.path, config.rotation);
+        let file = standard_stream(&config.path)
+            .unwrap_or_else(|| LogFile::rotated(&config.path, config.rotation));
         let mut writer = Writer { file, gap: 0, dropped: dropped.clone() };
         let queue = LineQueue::start("audit log", BATCH_INTERVAL, move |batch| {
             for items in batch.chunks(RECORDS_PER_WRITE) {
@@ -64,6 +66,15 @@ impl AuditFile {
     /// Counts the records that were lost.
     pub fn dropped(&self) -> u64 {
         self.dropped.load(Ordering::Relaxed)
+    }
+}
+
+/// The names are those of `--log-outputs`, and the `-` of kube-apiserver's audit log.
+fn standard_stream(name: &str) -> Option<LogFile> {
+    match name {
+        "stdout" | "-" => Some(LogFile::stream(name, io::stdout())),
+        "stderr" => Some(LogFile::stream(name, io::stderr())),
+        _ => None,
     }
 }
 

@@ -11,6 +11,7 @@ use flate2::write::GzEncoder;
 use rusd_config::Rotation;
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, ErrorKind, Write};
+use std::os::fd::AsFd;
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt, fchown};
 use std::path::{Path, PathBuf};
 use std::sync::mpsc::{SyncSender, sync_channel};
@@ -41,6 +42,13 @@ impl LogFile {
     pub fn open(path: &str) -> io::Result<Self> {
         let file = OpenOptions::new().create(true).append(true).open(path)?;
         Ok(Self { file: Some(file), ..Self::closed(path) })
+    }
+
+    /// Writes to a standard stream of the process, which is called `name`. If the stream is closed,
+    /// every write fails.
+    pub(crate) fn stream(name: &str, stream: impl AsFd) -> Self {
+        let file = stream.as_fd().try_clone_to_owned().ok().map(File::from);
+        Self { file, ..Self::closed(name) }
     }
 
     /// Creates a rotating log. The file and its directories are created on the first write.
@@ -113,6 +121,7 @@ impl LogFile {
     /// Opens or rotates the file, if the next line requires it.
     fn rotate_if_needed(&mut self, more: u64) -> io::Result<()> {
         let Some(rotation) = self.rotation else { return Ok(()) };
+        self.follow_path();
         if self.file.is_none() {
             let Ok(file) = OpenOptions::new().append(true).open(&self.path) else {
                 return self.rotate(rotation);
@@ -131,6 +140,20 @@ impl LogFile {
             // If rotation fails, keep writing to the current file.
             Err(_) if self.file.is_some() => Ok(()),
             replaced => replaced,
+        }
+    }
+
+    /// Closes the file if the path no longer names it. logrotate renames a log, compresses it and
+    /// deletes it, so that further lines would be lost without an error. It may also empty the file
+    /// in place, so the size is read again.
+    fn follow_path(&mut self) {
+        let Some(Ok(open)) = self.file.as_ref().map(File::metadata) else { return };
+        let named = fs::metadata(&self.path);
+        if named.is_ok_and(|named| (named.dev(), named.ino()) == (open.dev(), open.ino())) {
+            self.bytes = open.len();
+        } else {
+            self.file = None;
+            self.torn = false;
         }
     }
 
@@ -296,6 +319,27 @@ mod tests {
 
     const ROTATION: Rotation =
         Rotation { bytes_max: 1000, days_max: 0, files_max: 0, local_time: false, compress: false };
+
+    #[test]
+    fn lines_follow_the_path_when_another_program_rotates_the_file() {
+        let directory = tempfile::tempdir().expect("a directory");
+        let path = directory.path().join("log");
+        let mut log = LogFile::rotated(path.to_str().expect("UTF-8"), ROTATION);
+        let rotations: [&dyn Fn() -> io::Result<()>; 4] = [
+            &|| fs::rename(&path, directory.path().join("1")).and_then(|()| fs::write(&path, "")),
+            &|| fs::rename(&path, directory.path().join("2")),
+            &|| fs::remove_file(&path),
+            &|| fs::write(&path, ""),
+        ];
+        let line = "x".repeat(600) + "\n";
+        assert!(log.write(line.as_bytes()).is_none());
+        for rotate in rotations {
+            rotate().expect("it rotates");
+            assert!(log.write(line.as_bytes()).is_none());
+            assert_eq!(fs::read_to_string(&path).expect("it is there"), line);
+        }
+        assert_eq!(names(directory.path()), ["1", "2", "log"]);
+    }
 
     fn names(directory: &Path) -> Vec<String> {
         let entries = fs::read_dir(directory).expect("it is there");

@@ -413,7 +413,8 @@ pub const RUSD_ONLY: &[Flag] = &[
         "",
         Implemented,
         "Append a JSON line to this file for each administrative request, login, denial and \
-         snapshot. It names the user, certificate and address, and never a value or a secret.",
+         snapshot. It names the user, certificate and address, and never a value or a secret. \
+         The names stdout and stderr stand for those streams.",
     ),
     flag(
         "rusd-audit-writes",
