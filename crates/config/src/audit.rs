@@ -26,7 +26,8 @@ impl AuditConfig {
             return unused.map_or(Ok(None), |flag| Err(ConfigError::AuditLogMissing(flag)));
         }
         let prefixes = |flag| {
-            let listed = flags.text(flag).split(',').map(str::trim).filter(|it| !it.is_empty());
+            let listed =
+                flags.text(flag).split([',', '\n']).map(str::trim).filter(|it| !it.is_empty());
             listed.map(|prefix| prefix.trim_end_matches('*').to_owned()).collect()
         };
         Ok(Some(Self {

@@ -14,7 +14,7 @@ mod advice;
 mod types;
 
 use super::error::{Diagnostic, ParseError};
-use super::flag_values::Flags;
+use super::flag_values::{Flags, REPEATED};
 use super::flags::{self, Flag, FlagKind};
 use super::text::os_error_text;
 use super::{suggestions, yaml};
@@ -126,8 +126,9 @@ pub(super) fn read(path: &Path) -> Result<Flags, FileError> {
 }
 
 fn parse(bytes: &[u8]) -> Result<Flags, FileError> {
+    let mut repeated = Vec::new();
     // JSON escapes some characters as surrogate pairs, which YAML forbids.
-    let document = yaml::read(bytes).or_else(|error| {
+    let document = yaml::read_noting(bytes, &mut repeated).or_else(|error| {
         let has_pair = bytes.windows(3).any(|escape| escape.eq_ignore_ascii_case(br"\ud"));
         serde_json::from_slice(bytes).ok().filter(|_| has_pair).ok_or(FileError::Yaml(error))
     });
@@ -138,6 +139,9 @@ fn parse(bytes: &[u8]) -> Result<Flags, FileError> {
     };
     let mut file = Contents::default();
     file.flags.from_file = true;
+    for key in repeated {
+        file.flags.note(true, REPEATED, &key);
+    }
     for (key, value) in document {
         let key = fold(&key);
         match key.as_str() {

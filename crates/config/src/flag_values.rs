@@ -6,6 +6,23 @@ use super::value;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+/// The lists whose entries are not checked otherwise.
+pub(super) const LISTS: [&str; 8] = [
+    "rusd-audit-reads",
+    "rusd-audit-writes",
+    "host-whitelist",
+    "peer-cert-allowed-cn",
+    "peer-cert-allowed-hostname",
+    "client-cert-allowed-hostname",
+    "discovery-endpoints",
+    "log-outputs",
+];
+
+/// Whether a flag holds a list. Other programs add up the values of such a flag if it is repeated.
+fn is_list(name: &str) -> bool {
+    LISTS.contains(&name) || name.ends_with("-urls") || ["cors", "cipher-suites"].contains(&name)
+}
+
 /// A message to log once logging is set up.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Notice {
@@ -60,6 +77,9 @@ fn go_syntax(name: &str, text: &str) -> String {
     without_days().filter(|_| is_own).unwrap_or_else(|| text.into())
 }
 
+/// The warning about a setting whose earlier value is lost.
+pub(super) const REPEATED: &str = "this setting is repeated, and only its last value counts";
+
 impl Flags {
     /// Stores a value if it passes [`check`].
     pub(super) fn set(&mut self, name: &str, text: &str) -> Result<(), String> {
@@ -68,7 +88,10 @@ impl Flags {
         if flag.kind == FlagKind::Gates {
             self.set_gates(text)?;
         }
-        self.given.insert(flag.name, text.to_owned());
+        let earlier = self.given.insert(flag.name, text.to_owned());
+        if is_list(flag.name) && earlier.is_some_and(|earlier| earlier != text) {
+            self.note(true, REPEATED, flag.name);
+        }
         Ok(())
     }
 

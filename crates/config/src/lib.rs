@@ -13,6 +13,7 @@ pub mod arguments;
 mod audit;
 mod backups;
 mod discovery;
+mod doubts;
 mod error;
 pub mod file;
 pub mod flag_values;

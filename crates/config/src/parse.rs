@@ -54,6 +54,7 @@ impl Flags {
             }
         }
         flags.note_deprecated_and_ignored();
+        super::doubts::note(&mut flags);
         Ok(flags)
     }
 }

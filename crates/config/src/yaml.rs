@@ -14,7 +14,7 @@ use super::value;
 use base64::Engine;
 use libyaml_safer::{Encoding, Error, ErrorKind, EventData, Parser};
 use serde_json::{Map, Number, Value};
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 
 /// Maximum nesting depth of lists and maps.
 const MAX_DEPTH: usize = 500;
@@ -23,14 +23,15 @@ const MAX_VALUES: usize = 400_000;
 /// Prefix of the tags of YAML's built-in types.
 const CORE_TAG_PREFIX: &str = "tag:yaml.org,2002:";
 
-/// Reads the first document. An empty one is null.
-pub fn read(bytes: &[u8]) -> Result<Value, String> {
+/// Reads the first document. An empty one is null. The keys that a map repeats go to `repeated`.
+pub fn read_noting(bytes: &[u8], repeated: &mut Vec<String>) -> Result<Value, String> {
     let text = decode(bytes).ok_or("yaml: invalid UTF-8 or UTF-16")?;
     let mut parser = Parser::new();
     parser.set_input(text.strip_prefix('\u{feff}').unwrap_or(&text).as_bytes());
     // Otherwise the parser mistakes the first byte of some characters for a byte order mark.
     parser.set_encoding(Encoding::Utf8);
-    let mut reader = Reader { parser, anchors: HashMap::new(), values: 0, deferred_error: None };
+    let mut reader =
+        Reader { parser, anchors: HashMap::new(), values: 0, deferred_error: None, repeated };
     // Skip the stream start and, if present, the document start.
     reader.next()?;
     if reader.next()? == EventData::StreamEnd {
@@ -63,6 +64,7 @@ struct Reader<'a> {
     values: usize,
     /// The first non-syntax error. Go reports those only after parsing the whole document.
     deferred_error: Option<String>,
+    repeated: &'a mut Vec<String>,
 }
 
 impl Reader<'_> {
@@ -138,6 +140,8 @@ impl Reader<'_> {
 
     fn entries(&mut self, depth: usize) -> Result<Map<String, Value>, String> {
         let mut map = Map::new();
+        // Overriding a merged key is no repetition.
+        let mut written = HashSet::new();
         loop {
             let key = match self.next()? {
                 EventData::MappingEnd => return Ok(map),
@@ -151,7 +155,10 @@ impl Reader<'_> {
             let value = self.value(event, depth + 1)?;
             match key {
                 _ if merges => self.merge(&mut map, value, is_alias),
-                Value::String(key) => drop(map.insert(key, value)),
+                Value::String(key) => {
+                    self.repeated.extend(written.replace(key.clone()));
+                    map.insert(key, value);
+                }
                 Value::Number(key) => drop(map.insert(key.to_string(), value)),
                 Value::Bool(key) => drop(map.insert(key.to_string(), value)),
                 Value::Null => drop(
@@ -281,6 +288,10 @@ fn float(text: &str) -> Option<Number> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    fn read(bytes: &[u8]) -> Result<Value, String> {
+        read_noting(bytes, &mut Vec::new())
+    }
     use crate::rules;
 
     #[test]

@@ -198,7 +198,12 @@ fn validate(variables: &Variables, provider: &Provider, bucket: &str) -> Result<
         let is_header = HEADER_VARIABLES.contains(&&name[..]);
         let is_in_host =
             !has_endpoint && (name.ends_with("_REGION") || name.ends_with("_ACCOUNT_NAME"));
-        let problem = if is_header && !value.bytes().all(|byte| byte.is_ascii_graphic()) {
+        let is_placeholder = ["${", "$(", "{{"].iter().any(|start| value.starts_with(start));
+        let problem = if is_placeholder && value.ends_with(['}', ')']) {
+            "holds a placeholder; nothing is expanded in a credentials file"
+        } else if value.starts_with(['“', '‘', '„']) {
+            "is in typographic quotes; write it without them"
+        } else if is_header && !value.bytes().all(|byte| byte.is_ascii_graphic()) {
             "has a space, a control character or a character outside ASCII"
         } else if URL_VARIABLES.contains(&&name[..]) && !is_url(value) {
             "is not a valid endpoint: write https://HOST:PORT or http://HOST:PORT"
@@ -296,7 +301,10 @@ fn report_unused(
     // A member reads the file again for each connection.
     static LAST: Mutex<String> = Mutex::new(String::new());
     let numbers: Vec<_> = lines.iter().map(|line| format!("line {}", line.number)).collect();
-    let warning = format!("ignoring {} of {path}: unknown or repeated name", numbers.join(", "));
+    let warning = format!(
+        "ignoring {} of {path}: unknown or repeated name, or an empty endpoint",
+        numbers.join(", ")
+    );
     if std::mem::replace(&mut *LAST.lock(), warning.clone()) != warning && !lines.is_empty() {
         // Most commands have no log.
         if tracing::dispatcher::has_been_set() {
@@ -337,8 +345,11 @@ fn parse(text: &str, profile: &str) -> Result<(Variables, Vec<UnusedLine>), usiz
         } else if is_chosen && !line.is_empty() && !line.starts_with(['#', ';']) {
             let (name, value) = line.trim_start_matches("export ").split_once('=').ok_or(number)?;
             let name = name.trim().to_uppercase();
-            let value = value.trim().trim_matches(['"', '\'']);
-            if let Some(name) = known_name(&name) {
+            let value = value_of(value);
+            if value.is_empty() && known_name(&name).is_some_and(|it| URL_VARIABLES.contains(&it)) {
+                // A template has left it empty. That must not override an endpoint that is set.
+                unused.push(UnusedLine { number, may_be_endpoint: false });
+            } else if let Some(name) = known_name(&name) {
                 let earlier = numbers.insert(name, number);
                 unused.extend(earlier.map(|number| UnusedLine { number, may_be_endpoint: false }));
                 variables.insert(name.into(), value.into());
@@ -352,6 +363,26 @@ fn parse(text: &str, profile: &str) -> Result<(Variables, Vec<UnusedLine>), usiz
         }
     }
     Ok((variables, unused))
+}
+
+/// The value after a `=`, without its quotes and a comment behind it. As in a shell, a comment
+/// begins only after a space, so `a#b` is a value.
+fn value_of(text: &str) -> &str {
+    let is_comment = |rest: &str| {
+        rest.starts_with(char::is_whitespace) && rest.trim_start().starts_with(['#', ';'])
+    };
+    for quote in ['"', '\''] {
+        if let Some((quoted, rest)) =
+            text.trim().strip_prefix(quote).and_then(|it| it.split_once(quote))
+            && (rest.is_empty() || rest == ";" || is_comment(rest))
+        {
+            return quoted;
+        }
+    }
+    // In `NAME = #secret`, as in an AWS profile, the value itself begins with that character.
+    let value = if text.trim_start().starts_with("# ") { "" } else { text.trim() };
+    let comment = value.char_indices().find(|(at, _)| is_comment(&value[*at..]));
+    value[..comment.map_or(value.len(), |(at, _)| at)].trim_matches(['"', '\''])
 }
 
 #[cfg(test)]
@@ -382,10 +413,31 @@ mod tests {
             "AWS_ACCESS_KEY_ID=a\nAWS_SECRET_ACCESS_KEY=b=",
             "# keys\r\nexport AWS_ACCESS_KEY_ID=\"a\"\r\n\r\nexport AWS_SECRET_ACCESS_KEY='b='\r\n",
             "[default]\naws_access_key_id = a\naws_secret_access_key = b=\n[x]\nregion = r\n",
+            "AWS_ACCESS_KEY_ID=a # old\nAWS_SECRET_ACCESS_KEY=\"b=\"\t# it's new",
+            "aws_access_key_id = a ; old\naws_secret_access_key = 'b=';",
         ] {
             assert_eq!(parse(text, "default"), Ok((expected.clone(), Vec::new())), "{text}");
         }
         assert_eq!(parse("A=1\nsecret", "default"), Err(2));
+    }
+
+    #[test]
+    fn only_a_comment_is_cut_from_a_value() {
+        let values = ["a#b;c", " #a", "'a # b'", " # none", "{\"a\": \"b\"}"].map(value_of);
+        assert_eq!(values, ["a#b;c", "#a", "a # b", "", "{\"a\": \"b\"}"]);
+    }
+
+    #[test]
+    fn an_empty_endpoint_overrides_none() {
+        let file = tempfile::NamedTempFile::new().expect("a file");
+        std::fs::write(&file, "AWS_ACCESS_KEY_ID=a\nAWS_ENDPOINT_URL=\n").expect("written");
+        let url = StoreUrl::parse("s3://b").expect("a URL");
+        let mut access =
+            StoreAccess::of_member(url, &rusd_config::Flags::read(&[], &[]).expect("defaults"));
+        access.credentials_file = Some(file.path().into());
+        let environment = [("AWS_ENDPOINT_URL".into(), "http://127.0.0.1:1".into())];
+        let read = variables(&access, environment.into()).expect("it is read");
+        assert_eq!(read["AWS_ENDPOINT_URL"], "http://127.0.0.1:1");
     }
 
     #[test]
@@ -415,6 +467,8 @@ mod tests {
             ("AWS_ENDPOINT_URL_STS", "http://127.0.0.1/a b"),
             ("AWS_ENDPOINT_URL", "http://user:password@127.0.0.1:9000"),
             ("AWS_REGION", "<region>"),
+            ("AWS_SECRET_ACCESS_KEY", "${SECRET}"),
+            ("AWS_SECRET_ACCESS_KEY", "“secret”"),
         ] {
             let checked = validate(&[(name.into(), value.into())].into(), &AWS, "b");
             assert!(checked.is_err_and(|error| error.to_string().contains(name)), "{name}");
