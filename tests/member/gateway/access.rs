@@ -93,7 +93,11 @@ async fn foreign_pages_are_refused_and_websocket_libraries_are_not() {
             }
             assert_eq!(is_served(socket.clone(), origin).await, for_libraries, "{origin}");
         }
-        let rebound = by_browser(&put).with("host", "b.example:1");
-        assert_eq!(is_served(rebound, "http://b.example:1").await, port != embedded_port);
+        // A script may choose its own `User-Agent`.
+        for request in [by_browser(&put), put.clone().with("user-agent", "script"), socket.clone()]
+        {
+            let rebound = request.with("host", "b.example:1");
+            assert_eq!(is_served(rebound, "http://b.example:1").await, port != embedded_port);
+        }
     }
 }

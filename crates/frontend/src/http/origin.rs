@@ -27,18 +27,21 @@ pub fn is_foreign(config: &Config, conn: &ConnInfo, request: &Request) -> bool {
     let Some(origin) = text("origin") else { return false };
     let host = request.uri().authority().cloned().or_else(|| text("host")?.parse().ok());
     let Some(host) = host else { return true };
-    let is_browser = text("user-agent").is_some_and(|agent| agent.starts_with("Mozilla/"));
-    if is_browser && config.is_embedded && is_rebound(config, conn, &host) {
+    if config.is_embedded && is_rebound(config, conn, &host) {
         return true;
     }
+    // A script may set `User-Agent` on a plain request. It can set neither that on a WebSocket, nor
+    // `Upgrade` on anything else, so only the two together show that no page is the sender.
+    let is_library = text("upgrade").is_some()
+        && !text("user-agent").is_some_and(|agent| agent.starts_with("Mozilla/"));
     // The browser's own verdict also survives a reverse proxy that rewrites the host.
     if let Some(site) = text("sec-fetch-site") {
         return site != "same-origin";
     }
     let (scheme, rest) = origin.split_once("://").unwrap_or(("", origin));
-    let own = format!("{}://{host}", if conn.is_tls && is_browser { "https" } else { scheme });
+    let own = format!("{}://{host}", if conn.is_tls && !is_library { "https" } else { scheme });
     let is_own = without_default_port(origin).eq_ignore_ascii_case(without_default_port(&own));
-    if is_own || is_browser || text("upgrade").is_none() {
+    if is_own || !is_library {
         return !is_own;
     }
     // WebSocket libraries make up an origin: a local one, or one that no page can have.
