@@ -2,8 +2,8 @@
 //! in `tests/support/src/linearizability`.
 
 use crate::cluster::{Cluster, Seats, connect, name, names, request, request_over};
-use rusd::pb::etcdserverpb::alarm_request::AlarmAction;
-use rusd::pb::etcdserverpb::{AlarmRequest, AlarmType, HashKvRequest, SnapshotRequest};
+use crate::status;
+use rusd::pb::etcdserverpb::{HashKvRequest, SnapshotRequest};
 use rusd_network::timeouts::PEER_STARTUP_TIMEOUT;
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -27,6 +27,9 @@ pub async fn progress(cluster: &Cluster) {
         if started.elapsed() > cluster.world.progress_timeout() + grace
             && healthy_quorum(cluster).is_some_and(|now| now == quorum)
         {
+            if waits_for_all_voters(cluster, &quorum).await {
+                return;
+            }
             return cluster.violation(format!(
                 "no progress for {:.1?}, although {} are healthy and connected: {error}",
                 started.elapsed(),
@@ -37,8 +40,26 @@ pub async fn progress(cluster: &Cluster) {
     }
 }
 
+/// Recognizes the one stall that is by design: `running` is a majority only with a member that has
+/// not joined yet, whose vote counts only if all voters agree. There must be no leader, and `rusd
+/// status` must name that cause.
+pub async fn waits_for_all_voters(cluster: &Cluster, running: &Seats) -> bool {
+    let joined: Seats =
+        running.iter().copied().filter(|it| cluster.seats[*it].has_served.get()).collect();
+    let needs_new_vote =
+        |voters: &Seats| !voters.is_subset(running) && 2 * (&joined & voters).len() <= voters.len();
+    let is_possible = cluster.configurations.borrow().iter().any(needs_new_vote);
+    let waits = is_possible
+        && cluster.leader().await.is_none_or(|leader| !running.contains(&leader))
+        && status::explains_missing_voters(cluster).await;
+    if waits {
+        println!("the election needs a new member's vote, and waits by design");
+    }
+    waits
+}
+
 /// The largest set of healthy members with healthy links between them, if it is a majority of each
-/// configuration. Once any member has joined, the others count only if all voters are in the set.
+/// configuration.
 fn healthy_quorum(cluster: &Cluster) -> Option<Seats> {
     let mut healthy = cluster.members();
     healthy.retain(|seat| {
@@ -51,23 +72,21 @@ fn healthy_quorum(cluster: &Cluster) -> Option<Seats> {
         (0..healthy.len()).filter(|at| bits >> at & 1 == 1).map(|at| healthy[at]).collect()
     });
     let (broken, configurations) = (cluster.broken_links.borrow(), cluster.configurations.borrow());
-    let seats = 0..cluster.seats.len();
-    let joined: Seats = seats.filter(|seat| cluster.seats[*seat].has_served.get()).collect();
-    let can_elect = |set: &Seats, voters: &Seats| {
-        let counted =
-            (set & voters).into_iter().filter(|it| joined.is_empty() || joined.contains(it));
-        voters.is_subset(set) || 2 * counted.count() > voters.len()
-    };
     subsets
         .filter(|set| !broken.iter().any(|(from, to)| set.contains(from) && set.contains(to)))
-        .filter(|set| configurations.iter().all(|voters| can_elect(set, voters)))
+        .filter(|set| configurations.iter().all(|voters| 2 * (set & voters).len() > voters.len()))
         .max_by_key(Seats::len)
 }
 
 /// Demands a write through every member. All faults must be healed.
 pub async fn recovery(cluster: &Cluster) {
+    writes_through(cluster, &cluster.members()).await;
+}
+
+/// Demands a write through each of these members.
+pub async fn writes_through(cluster: &Cluster, seats: &[usize]) {
     let started = Instant::now();
-    for seat in cluster.members() {
+    for &seat in seats {
         while let Err(error) = write(seat).await {
             if started.elapsed() > cluster.world.progress_timeout() {
                 let (name, elapsed) = (name(seat), started.elapsed());
@@ -81,22 +100,10 @@ pub async fn recovery(cluster: &Cluster) {
     println!("all members write after {:.1?}", started.elapsed());
 }
 
-/// Writes through one member. Disarms the alarm that a full disk has left, as an operator would.
+/// Writes through one member.
 pub async fn write(seat: usize) -> Result<(), String> {
-    request(seat, REQUEST_TIMEOUT, async |mut client| {
-        let written = client.put("other/alive", "yes").await;
-        if written.as_ref().is_err_and(|status| status.code() == tonic::Code::ResourceExhausted) {
-            let (action, alarm) = (AlarmAction::Deactivate as i32, AlarmType::Nospace as i32);
-            for raised in
-                client.maintenance.alarm(AlarmRequest::default()).await?.into_inner().alarms
-            {
-                let disarm = AlarmRequest { action, member_id: raised.member_id, alarm };
-                client.maintenance.alarm(disarm).await?;
-            }
-        }
-        written.map(drop)
-    })
-    .await
+    request(seat, REQUEST_TIMEOUT, async |client| client.put("other/alive", "yes").await.map(drop))
+        .await
 }
 
 /// Has a member read all of its state.

@@ -7,7 +7,7 @@ use rand::RngExt;
 use rand::distr::uniform::{SampleRange, SampleUniform};
 use rand::rngs::StdRng;
 use rusd_sim::control;
-use rusd_sim::protocol::{Command, Disk, DiskFault, Exit, Host, Link, address};
+use rusd_sim::protocol::{Command, Disk, DiskFault, Exit, Host, Link, TOOL_HOST, address};
 use rusd_testkit::client::{Client, channel};
 use rusd_testkit::linearizability::clients::Members;
 use std::cell::{Cell, RefCell};
@@ -30,6 +30,10 @@ pub struct Seat {
     /// Whether it is started again when it is down, as by systemd.
     pub is_supervised: Cell<bool>,
     pub is_paused: Cell<bool>,
+    /// It is paused because its host sleeps.
+    pub is_asleep: Cell<bool>,
+    /// How many processes it has had.
+    pub starts: Cell<usize>,
     /// Its present process has met a fault that allows it to exit.
     pub may_exit: Cell<bool>,
     /// It is joining or leaving, or has lost data. Any of its processes may exit.
@@ -51,6 +55,10 @@ pub struct Cluster {
     pub configurations: RefCell<Vec<Seats>>,
     /// The links that have a fault.
     pub broken_links: RefCell<BTreeSet<(usize, usize)>>,
+    /// Those of them that carry nothing.
+    pub cut_links: RefCell<BTreeSet<(usize, usize)>>,
+    /// What the last command on the tool host has printed.
+    pub tool_output: RefCell<Option<String>>,
     pub reused_leases: ReusedLeases,
     /// Whether a check has seen a write succeed.
     pub has_bootstrapped: Cell<bool>,
@@ -77,7 +85,7 @@ pub fn client_url(seat: usize) -> String {
     format!("http://{}:2379", address(host(seat)))
 }
 
-pub fn peer_url(seat: usize) -> String {
+fn listen_peer_url(seat: usize) -> String {
     format!("http://{}:2380", address(host(seat)))
 }
 
@@ -117,6 +125,8 @@ impl Cluster {
             random: RefCell::new(random),
             configurations: RefCell::new(vec![members.clone()]),
             broken_links: RefCell::default(),
+            cut_links: RefCell::default(),
+            tool_output: RefCell::default(),
             reused_leases: ReusedLeases::default(),
             unknown_flags: unknown_flags.split_terminator(',').map(String::from).collect(),
             has_bootstrapped: Cell::new(false),
@@ -132,8 +142,16 @@ impl Cluster {
             }
             cluster.set_disk(seat, cluster.healthy_disk(seat));
         }
+        crate::names::publish(&cluster);
         members.iter().for_each(|seat| cluster.start_new_member(*seat, &members, "new"));
         cluster
+    }
+
+    pub fn peer_url(&self, seat: usize) -> String {
+        match self.world.has_names {
+            true => format!("http://{}:2380", crate::names::host_name(seat)),
+            false => listen_peer_url(seat),
+        }
     }
 
     pub fn violation(&self, what: impl std::fmt::Display) {
@@ -191,7 +209,11 @@ impl Cluster {
 
     /// Executes a command, and judges the exits that it reports.
     pub fn execute(&self, command: Command) {
-        for Exit { host, code } in control::execute(command) {
+        for Exit { host, code, output } in control::execute(command) {
+            if host == TOOL_HOST {
+                self.tool_output.replace(Some(output));
+                continue;
+            }
             let seat = &self.seats[usize::from(host) - 1];
             seat.is_running.set(false);
             seat.exit_code.set(code);
@@ -205,14 +227,17 @@ impl Cluster {
 
     /// Starts a member with an empty data directory.
     pub fn start_new_member(&self, seat: usize, members: &Seats, state: &str) {
+        self.seats[seat].has_served.set(false);
         self.set_bootstrap_flags(seat, members, state);
         self.restart(seat);
     }
 
     /// `state` is `--initial-cluster-state`.
     pub fn set_bootstrap_flags(&self, seat: usize, members: &Seats, state: &str) {
-        let peers: Vec<_> =
-            members.iter().map(|seat| format!("{}={}", name(*seat), peer_url(*seat))).collect();
+        let peers: Vec<_> = members
+            .iter()
+            .map(|seat| format!("{}={}", name(*seat), self.peer_url(*seat)))
+            .collect();
         self.seats[seat].bootstrap_flags.replace(vec![
             format!("--initial-cluster={}", peers.join(",")),
             format!("--initial-cluster-state={state}"),
@@ -256,6 +281,8 @@ impl Cluster {
         };
         state.is_running.set(true);
         state.is_paused.set(false);
+        state.is_asleep.set(false);
+        state.starts.set(state.starts.get() + 1);
         state.may_exit.set(is_fatal(state.disk.get()));
         self.execute(Command::Start(host(seat), self.world.seats[seat].machine, flags));
     }
@@ -268,8 +295,8 @@ impl Cluster {
             "--log-format=console".into(),
             format!("--listen-client-urls={}", client_url(seat)),
             format!("--advertise-client-urls={}", client_url(seat)),
-            format!("--listen-peer-urls={}", peer_url(seat)),
-            format!("--initial-advertise-peer-urls={}", peer_url(seat)),
+            format!("--listen-peer-urls={}", listen_peer_url(seat)),
+            format!("--initial-advertise-peer-urls={}", self.peer_url(seat)),
         ];
         [own, self.seats[seat].bootstrap_flags.borrow().clone(), self.world.flags.clone()].concat()
     }

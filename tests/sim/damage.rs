@@ -1,6 +1,7 @@
 //! An episode that damages one member, and crashes it during its repair. Nobody else may exit or
 //! stop serving, `/health` must tell the truth, and the member must return without an operator.
 
+use crate::balancer;
 use crate::checks::{self, RETRY_DELAY};
 use crate::cluster::{Cluster, client_url, host, name, request};
 use crate::faults::{self, break_links};
@@ -48,6 +49,7 @@ pub async fn episode(cluster: &Cluster) {
     let watchers = cluster.members().into_iter().map(|seat| check_health(cluster, seat));
     tokio::select! {
         _ = futures::future::join_all(watchers) => {}
+        () = balancer::check(cluster, seat), if !matches!(damage, FlippedBitsBetweenPeers) => {}
         () = endure(cluster, seat, damage) => {}
     }
     faults::heal(cluster);

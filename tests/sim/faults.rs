@@ -17,6 +17,8 @@ pub enum Fault {
     /// SIGTERM, and a start with other flags.
     Restart,
     Pause,
+    /// A host is suspended: it is silent, and its monotonic clock stands still.
+    Sleep,
     Isolate,
     /// The members are split in two at random.
     Split,
@@ -33,6 +35,8 @@ pub enum Fault {
     SlowDisk,
     Disk(DiskFault),
     ClockJump,
+    /// A host boots with its clock hours off.
+    WrongClockAtStart,
     MoveLeader,
     Defragment,
 }
@@ -43,6 +47,7 @@ pub const FAULTS: &[Fault] = &[
     Fault::Blackout,
     Fault::Restart,
     Fault::Pause,
+    Fault::Sleep,
     Fault::Isolate,
     Fault::Split,
     Fault::PartialPartition,
@@ -57,6 +62,7 @@ pub const FAULTS: &[Fault] = &[
     Fault::Disk(DiskFault::WriteErrors),
     Fault::Disk(DiskFault::Full),
     Fault::ClockJump,
+    Fault::WrongClockAtStart,
     Fault::MoveLeader,
     Fault::Defragment,
 ];
@@ -80,9 +86,11 @@ pub async fn inject(cluster: &Cluster, fault: Fault) {
             state.may_exit.set(true);
             cluster.execute(Command::Signal(host(seat), libc::SIGTERM));
         }
-        Fault::Pause => {
-            state.is_paused.set(true);
-            cluster.execute(Command::Pause(host(seat), true));
+        Fault::Pause => pause(cluster, seat),
+        Fault::Sleep => {
+            pause(cluster, seat);
+            state.is_asleep.set(true);
+            break_links(cluster, touches, cut);
         }
         Fault::Isolate => break_links(cluster, touches, cut),
         Fault::Split => {
@@ -118,6 +126,10 @@ pub async fn inject(cluster: &Cluster, fault: Fault) {
             let error_secs = cluster.pick(&[-86_400, -60, -2, 0, 2, 60, 86_400]);
             cluster.execute(Command::WallClock(host(seat), error_secs));
         }
+        Fault::WrongClockAtStart => {
+            cluster.execute(Command::WallClock(host(seat), cluster.pick(&[-28_800, 28_800])));
+            crash(cluster, &[seat], Command::PowerCut).await;
+        }
         Fault::MoveLeader => println!("transfer: {:?}", move_leader(cluster).await),
         Fault::Defragment => {
             let done = request(seat, MAINTENANCE_TIMEOUT, async |mut client| {
@@ -126,6 +138,12 @@ pub async fn inject(cluster: &Cluster, fault: Fault) {
             println!("defragmentation: {:?}", done.await);
         }
     }
+}
+
+/// Pauses a process until [`heal`].
+pub fn pause(cluster: &Cluster, seat: usize) {
+    cluster.seats[seat].is_paused.set(true);
+    cluster.execute(Command::Pause(host(seat), true));
 }
 
 /// Ends processes. Half of the time they return at once, and otherwise when the episode ends.
@@ -150,6 +168,9 @@ pub fn break_links(
             if from != to && is_affected(from, to) {
                 cluster.execute(Command::Link(host(from), host(to), change(*link)));
                 cluster.broken_links.borrow_mut().insert((from, to));
+                let mut cut_links = cluster.cut_links.borrow_mut();
+                cut_links.remove(&(from, to));
+                cut_links.extend(change(*link).is_cut.then_some((from, to)));
                 broken.push(format!("{}>{}", name(from), name(to)));
             }
         }
@@ -172,12 +193,16 @@ pub async fn move_leader(cluster: &Cluster) -> Result<(), String> {
 /// Ends all faults except wrong clocks, and starts the members that are down.
 pub fn heal(cluster: &Cluster) {
     println!("HEAL");
+    cluster.cut_links.take();
     for (from, to) in cluster.broken_links.take() {
         cluster.execute(Command::Link(host(from), host(to), cluster.world.links[from][to]));
     }
     for (seat, state) in cluster.seats.iter().enumerate() {
         if state.disk.get() != cluster.healthy_disk(seat) {
             cluster.set_disk(seat, cluster.healthy_disk(seat));
+        }
+        if state.is_asleep.replace(false) {
+            cluster.execute(Command::Wake(host(seat)));
         }
         if state.is_paused.replace(false) {
             cluster.execute(Command::Pause(host(seat), false));

@@ -7,6 +7,7 @@
 //! world        what a seed chooses: members, links, disks, flags, load, kinds of faults
 //! cluster      the members' processes, and which of them may exit
 //! faults       injecting and healing
+//! names        DNS: stale and swapped records, silent name servers, addresses that drop packets
 //! damage       damaged files, reads and messages; reported health
 //! membership   an operator who adds, removes and replaces members
 //! leases       long leases with reused ids, across faults and leader transfers
@@ -15,10 +16,14 @@
 //! elections    before the first fault: no election without cause, and one for a transfer
 //! overload     after the last check: more writes than slow disks can take
 //! checks       progress, recovery, one leader in a term, equal hashes
+//! service      after the last fault: full service, no alarm, and the loss of a member
+//! balancer     a client like etcd's, which must leave a member that cannot serve
+//! status       what `rusd status` says, against what is true
 //! backup       continuous backup to `object_store`, a faulty S3, and restores from it
 //! ```
 
 mod backup;
+mod balancer;
 mod checks;
 mod cluster;
 mod damage;
@@ -27,9 +32,12 @@ mod faults;
 mod leases;
 mod locks;
 mod membership;
+mod names;
 mod overload;
 mod runner;
 mod scenario;
+mod service;
+mod status;
 mod transfers;
 mod world;
 

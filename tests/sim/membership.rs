@@ -1,7 +1,7 @@
 //! An operator who changes the membership, and retries until the member list shows the change.
 
 use crate::checks::{self, REQUEST_TIMEOUT, RETRY_DELAY};
-use crate::cluster::{Cluster, Seats, host, name, peer_url, request};
+use crate::cluster::{Cluster, Seats, host, name, request};
 use rusd::pb::etcdserverpb::{
     Member, MemberAddRequest, MemberListRequest, MemberPromoteRequest, MemberRemoveRequest,
 };
@@ -100,7 +100,7 @@ async fn register(cluster: &Cluster, seat: usize, is_learner: bool) -> u64 {
     loop {
         let through = cluster.pick(&cluster.members());
         let added = request(through, REQUEST_TIMEOUT, async |mut client| {
-            let peer_ur_ls = vec![peer_url(seat)];
+            let peer_ur_ls = vec![cluster.peer_url(seat)];
             client.cluster.member_add(MemberAddRequest { peer_ur_ls, is_learner }).await.map(drop)
         });
         println!("add {} through {}: {:?}", name(seat), name(through), added.await);
@@ -111,7 +111,8 @@ async fn register(cluster: &Cluster, seat: usize, is_learner: bool) -> u64 {
     }
 }
 
-/// A majority of the listed voters keeps its leader, even if one of them has never started.
+/// A majority of the listed voters keeps its leader, even if one of them has never started. If it
+/// loses that leader, the election waits for all voters.
 async fn add_despite_failures(cluster: &Cluster, seat: usize) {
     let mut survivors = cluster.members();
     let after: Seats = survivors.iter().copied().chain([seat]).collect();
@@ -119,7 +120,8 @@ async fn add_despite_failures(cluster: &Cluster, seat: usize) {
     // Every member must know the new one.
     checks::recovery(cluster).await;
     let leader = cluster.leader().await;
-    survivors.retain(|seat| leader.is_some_and(|leader| leader != *seat));
+    let may_lose_leader = cluster.chance(0.3);
+    survivors.retain(|seat| leader.is_some_and(|leader| may_lose_leader || leader != *seat));
     for _ in 0..survivors.len().min((after.len() - 1) / 2) {
         let failed = survivors.swap_remove(cluster.between(0..survivors.len()));
         println!("{} fails before {} has started", name(failed), name(seat));
@@ -127,8 +129,16 @@ async fn add_despite_failures(cluster: &Cluster, seat: usize) {
     }
     cluster.configurations.replace(vec![after.clone()]);
     cluster.start_new_member(seat, &after, "existing");
-    wait_until_serving(cluster, seat).await;
+    let running: Seats =
+        after.iter().copied().filter(|it| cluster.seats[*it].is_running.get()).collect();
+    let timeout = cluster.world.progress_timeout();
+    while tokio::time::timeout(timeout, wait_until_serving(cluster, seat)).await.is_err() {
+        if checks::waits_for_all_voters(cluster, &running).await {
+            break;
+        }
+    }
     after.iter().for_each(|seat| cluster.restart(*seat));
+    wait_until_serving(cluster, seat).await;
 }
 
 async fn add(cluster: &Cluster, seat: usize, is_learner: bool) {
@@ -303,5 +313,5 @@ async fn find(cluster: &Cluster, seat: usize) -> Result<Option<Member>, String> 
         client.cluster.member_list(MemberListRequest { linearizable: true }).await
     });
     let members = list.await?.into_inner().members;
-    Ok(members.into_iter().find(|member| member.peer_ur_ls == [peer_url(seat)]))
+    Ok(members.into_iter().find(|member| member.peer_ur_ls == [cluster.peer_url(seat)]))
 }

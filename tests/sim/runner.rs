@@ -61,17 +61,26 @@ const RARE_PATHS: &[(&str, &str)] = &[
     ("leader leaves a slow disk", "this leader's disk is sick"),
     ("pending voter promoted", "promoted a pending voter"),
     ("lease checkpoint of unknown outcome", "lease checkpoint failed"),
+    ("wrong member reached", "the call was meant for another member"),
+    ("slow DNS lookup", "slow DNS lookup"),
+    ("client turned away", "has turned a client away"),
+    ("election waits for all voters", "waits by design"),
+    ("link reported down", "link_down"),
+    ("overload before recovery", "overloaded: refusing"),
+    ("an hour of full service", "is due for an hour"),
     ("wiped member fenced", "has already been bootstrapped"),
     ("rolled-back member fenced", "has lost entries that it had acknowledged"),
 ];
 
 /// Phrases that fail a run, the most important first.
-const FAILURES: [&str; 5] = [
+const FAILURES: [&str; 6] = [
     "SIMULATOR FAILURE",
     "VIOLATION",
     "panicked at",
     "the defragmentation thread exited",
     "differs from the live state",
+    // No history is as old as the retention, whatever a clock says.
+    "auto compaction",
 ];
 /// Where sled panics if the sync at its close fails. The engine catches that.
 const CAUGHT_PANIC: &str = "src/pagecache/logger.rs:467";

@@ -4,7 +4,10 @@
 use crate::backup::Backup;
 use crate::cluster::{Cluster, client_url};
 use crate::world::World;
-use crate::{checks, damage, elections, faults, locks, membership, overload, transfers};
+use crate::{
+    checks, damage, elections, faults, locks, membership, names, overload, service, status,
+    transfers,
+};
 use futures::future::OptionFuture;
 use rand::SeedableRng;
 use rand::rngs::StdRng;
@@ -87,6 +90,9 @@ async fn drive(cluster: &Cluster, backup: Option<&Backup>, seed: u64) {
         backup.check(cluster).await;
     }
     if !cluster.has_violations() {
+        service::check(cluster, seed, episode(cluster, true)).await;
+    }
+    if !cluster.has_violations() {
         checks::equal_state(cluster).await;
     }
     if !cluster.has_violations() && overload::is_due(cluster, seed) {
@@ -109,14 +115,16 @@ async fn episodes(cluster: &Cluster, shared: &Shared) {
             change_membership(cluster).await;
         } else if cluster.members().len() >= 3 && cluster.chance(0.04) {
             transfers::interrupt(cluster).await;
+        } else if world.has_names && cluster.has_bootstrapped.get() && cluster.chance(0.4) {
+            names::episode(cluster).await;
         } else {
-            episode(cluster).await;
+            episode(cluster, cluster.chance(0.25)).await;
         }
     }
 }
 
 /// Injects a few faults, keeps them for a while, and heals them.
-async fn episode(cluster: &Cluster) {
+async fn episode(cluster: &Cluster, checks_status: bool) {
     for _ in 0..cluster.pick(&[1, 1, 2, 2, 3, 5]) {
         let fault = faults::inject(cluster, cluster.pick(&cluster.world.faults));
         cluster.reused_leases.around(cluster, fault).await;
@@ -125,6 +133,9 @@ async fn episode(cluster: &Cluster) {
     cluster.pause(8).await;
     if cluster.chance(0.6) {
         checks::progress(cluster).await;
+    }
+    if checks_status {
+        status::check_during_faults(cluster).await;
     }
     faults::heal(cluster);
 }
@@ -142,7 +153,7 @@ async fn change_membership(cluster: &Cluster) {
         membership::perform(cluster, change).await;
     }));
     if change.tolerates_faults() && cluster.chance(0.8) {
-        let mut faults = std::pin::pin!(episode(cluster));
+        let mut faults = std::pin::pin!(episode(cluster, false));
         tokio::select! {
             () = &mut faults => {}
             () = &mut changing => faults.await,

@@ -35,6 +35,8 @@ pub struct World {
     pub changes: Vec<Change>,
     /// Whether there are episodes of damage, from which members recover by themselves.
     pub has_damage: bool,
+    /// Whether the peer URLs have host names.
+    pub has_names: bool,
     /// Whether faults begin before the cluster has bootstrapped.
     pub has_early_faults: bool,
     /// The leader transfer before the first episode, if there is one.
@@ -85,6 +87,8 @@ impl World {
         let pre_vote = random.random_bool(0.9);
         let mut flags = vec![
             format!("--pre-vote={pre_vote}"),
+            // Longer than any run, and shorter than a step of the clock. It must never compact.
+            "--auto-compaction-retention=3h".into(),
             format!("--strict-reconfig-check={}", random.random_bool(0.3)),
             format!("--watch-progress-notify-interval={}", pick(random, &["200ms", "5s"])),
         ];
@@ -108,6 +112,7 @@ impl World {
             changes,
             has_early_faults: random.random_bool(0.15),
             has_damage: false,
+            has_names: random.random_bool(0.4),
             slow_transfer: None,
             duration: Duration::from_secs(random.random_range(15..45)),
         };
@@ -134,6 +139,18 @@ impl World {
     pub fn progress_timeout(&self) -> Duration {
         let sync_time = self.seats.iter().map(|seat| seat.sync_time).max().unwrap_or(0);
         Duration::from_secs(20) + self.election_timeout * 20 + Duration::from_nanos(sync_time) * 100
+    }
+
+    /// Whether its disks and links take megabytes in a fraction of a second.
+    pub fn is_fast(&self) -> bool {
+        let is_near = |link: &Link| link.bytes_per_sec == 0 && link.latency <= 30 * MILLISECOND;
+        self.seats.iter().all(|seat| seat.sync_time <= 5 * MILLISECOND)
+            && self.links.iter().flatten().all(is_near)
+    }
+
+    /// How long a member needs to notice that a peer is gone, or that its own disk hangs.
+    pub fn detection_time(&self) -> Duration {
+        Duration::from_secs(7).max(self.election_timeout * 7) + Duration::from_secs(3)
     }
 
     /// Prints it, as the beginning of the timeline.

@@ -3,7 +3,7 @@
 use crate::network::Network;
 use crate::process::{PRELOAD_LINK, Process};
 use crate::protocol::{Command, Disk, Exit, Host, Input, Machine, NEVER, Nanos, Output, SECOND};
-use crate::protocol::{SocketCall, SocketEvent};
+use crate::protocol::{Names, SocketCall, SocketEvent, TOOL_HOST};
 use crate::trace::Trace;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
@@ -15,7 +15,7 @@ const SCENARIO: Host = 0;
 const SCENARIO_LINK: &str = "scenario";
 const PROGRAM_LINK: &str = "program";
 /// A run that takes more simulated time than this is stuck.
-const RUN_TIMEOUT: Nanos = 3600 * SECOND;
+const RUN_TIMEOUT: Nanos = 2 * 3600 * SECOND;
 
 /// What a run needs.
 pub struct Setup<'a> {
@@ -44,6 +44,8 @@ pub fn run(setup: &Setup<'_>) -> Trace {
         processes: BTreeMap::new(),
         disks: BTreeMap::new(),
         wall_clocks: BTreeMap::new(),
+        names: Names::default(),
+        tool_output: Vec::new(),
         boots: 0,
         exits: Vec::new(),
         trace: Trace::default(),
@@ -63,6 +65,8 @@ struct Coordinator<'a> {
     processes: BTreeMap<Host, Process>,
     disks: BTreeMap<Host, Disk>,
     wall_clocks: BTreeMap<Host, i64>,
+    names: Names,
+    tool_output: Vec<u8>,
     boots: u32,
     /// The exits that the scenario doesn't know of yet.
     exits: Vec<Exit>,
@@ -155,6 +159,7 @@ impl Coordinator<'_> {
                         self.process(host).wake_at = until;
                         return Ok(());
                     }
+                    Output::Log(bytes) if host == TOOL_HOST => self.tool_output.extend(bytes),
                     Output::Log(bytes) => self.append_log(host, at, &bytes),
                     Output::Listen(port) => self.network.set_listening(host, port, true),
                     Output::Unlisten(port) => self.network.set_listening(host, port, false),
@@ -170,7 +175,9 @@ impl Coordinator<'_> {
         let code = self.process(host).exit_code()?;
         self.processes.remove(&host);
         self.network.close_all(self.now, host);
-        self.exits.push(Exit { host, code });
+        let output =
+            if host == TOOL_HOST { std::mem::take(&mut self.tool_output) } else { Vec::new() };
+        self.exits.push(Exit { host, code, output: String::from_utf8_lossy(&output).into() });
         if host == SCENARIO {
             self.trace.has_passed = code == Some(0);
         }
@@ -187,6 +194,7 @@ impl Coordinator<'_> {
             Input::Boot { host, number: self.boots, seed: self.random.random(), machine },
             Input::Disk(self.disks.get(&host).copied().unwrap_or_default()),
             Input::WallClock(self.wall_clocks.get(&host).copied().unwrap_or_default()),
+            Input::Names(self.names.clone()),
         ];
     }
 
@@ -196,6 +204,7 @@ impl Coordinator<'_> {
                 self.start(host, PROGRAM_LINK, &arguments, machine)?
             }
             Command::Kill(host) => {
+                self.tool_output.retain(|_| host != TOOL_HOST);
                 self.processes.remove(&host);
                 self.network.close_all(self.now, host);
             }
@@ -209,6 +218,16 @@ impl Coordinator<'_> {
             }
             Command::Pause(host, is_paused) => {
                 self.processes.entry(host).and_modify(|process| process.is_paused = is_paused);
+            }
+            Command::Wake(host) => {
+                self.processes.entry(host).and_modify(|process| process.is_paused = false);
+                self.deliver(host, Input::Slept);
+            }
+            Command::Names(names) => {
+                for process in self.processes.values_mut() {
+                    process.inbox.push(Input::Names(names.clone()));
+                }
+                self.names = names;
             }
             Command::Signal(host, signal) => self.deliver(host, Input::Signal(signal)),
             Command::Disk(host, disk) => {

@@ -1,6 +1,7 @@
 //! The messages between the coordinator and a simulated process, and their framing.
 
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
 use std::io::{self, Read, Write};
 use std::net::{Ipv4Addr, SocketAddrV4};
 
@@ -20,6 +21,9 @@ pub const CHANNEL_FD: i32 = 200;
 
 /// A simulated machine, which runs at most one process. The scenario runs on host 0.
 pub type Host = u8;
+
+/// The host for short commands. What its process prints is part of its [`Exit`].
+pub const TOOL_HOST: Host = 100;
 
 /// One end of a TCP connection. The dialing end is even, and the other end is `id ^ 1`.
 pub type SocketId = u64;
@@ -91,6 +95,17 @@ pub struct Link {
     pub is_filtered: bool,
 }
 
+/// What DNS answers. All hosts see the same.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub struct Names {
+    /// The hosts whose addresses each name has, in order.
+    pub records: BTreeMap<String, Vec<Host>>,
+    /// How long a lookup takes.
+    pub delay: Nanos,
+    /// No name server responds, so a lookup fails after its delay.
+    pub is_silent: bool,
+}
+
 /// Permission for a process to run.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct Turn {
@@ -116,6 +131,10 @@ pub enum Input {
     Disk(Disk),
     /// The wall clock is off by this many seconds from now on.
     WallClock(i64),
+    /// DNS has changed.
+    Names(Names),
+    /// The host has slept since its last turn, so its monotonic clock has not moved.
+    Slept,
     /// A signal to raise.
     Signal(i32),
     /// The process must lose some of its unsynced writes, and exit at once.
@@ -180,6 +199,10 @@ pub enum Command {
     PowerCut(Host),
     /// Pauses or resumes the process. Its host still accepts connections and data.
     Pause(Host, bool),
+    /// Resumes a paused process as if its host had been asleep.
+    Wake(Host),
+    /// Changes DNS.
+    Names(Names),
     /// Sends a signal.
     Signal(Host, i32),
     /// Changes the disk.
@@ -201,6 +224,8 @@ pub struct Exit {
     pub host: Host,
     /// Its exit code; `None` if a signal has ended it.
     pub code: Option<i32>,
+    /// What it has printed, if it ran on [`TOOL_HOST`].
+    pub output: String,
 }
 
 /// A message that can be sent over the channel.

@@ -12,17 +12,19 @@ const START_UNIX_SECS: i64 = 1_893_456_000;
 pub struct Clock {
     pub slow_ppm: u32,
     pub wall_error_secs: i64,
+    /// For how long the host has slept in all.
+    pub slept: Nanos,
 }
 
 impl Clock {
     /// What a clock shows at the simulated time `now`.
     pub fn read(&self, clock: libc::clockid_t, now: Nanos) -> Nanos {
-        let elapsed = (u128::from(now) * self.rate() / MILLION) as Nanos;
+        let elapsed = |time: Nanos| (u128::from(time) * self.rate() / MILLION) as Nanos;
         match clock {
             libc::CLOCK_REALTIME | libc::CLOCK_REALTIME_COARSE => {
-                (START_UNIX_SECS + self.wall_error_secs) as Nanos * SECOND + elapsed
+                (START_UNIX_SECS + self.wall_error_secs) as Nanos * SECOND + elapsed(now)
             }
-            _ => UPTIME + elapsed,
+            _ => UPTIME + elapsed(now - self.slept),
         }
     }
 

@@ -7,7 +7,7 @@ use crate::sockets::Sockets;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use rusd_sim::control::channel;
-use rusd_sim::protocol::{Input, MILLISECOND, Message, Nanos, Output, Turn};
+use rusd_sim::protocol::{Input, MILLISECOND, Message, Names, Nanos, Output, Turn};
 use std::sync::atomic::{AtomicPtr, Ordering};
 
 /// How far a busy process may get ahead of the others before it must end its turn.
@@ -22,6 +22,7 @@ pub struct Kernel {
     pub clock: Clock,
     pub sockets: Sockets,
     pub files: Files,
+    pub names: Names,
     /// The source of `getrandom`.
     pub entropy: StdRng,
     horizon: Nanos,
@@ -52,7 +53,8 @@ pub fn boot() {
     let mut entropy = StdRng::seed_from_u64(seed);
     let mut kernel = Box::new(Kernel {
         scheduler: Scheduler::new(entropy.random(), machine),
-        clock: Clock { slow_ppm: machine.slow_ppm, wall_error_secs: 0 },
+        clock: Clock { slow_ppm: machine.slow_ppm, ..Clock::default() },
+        names: Names::default(),
         sockets: Sockets::new(host, number),
         files: Files::new(entropy.random()),
         entropy,
@@ -127,7 +129,8 @@ impl Kernel {
     }
 
     fn begin_turn(&mut self, turn: Turn) {
-        self.scheduler.now = self.scheduler.now.max(turn.now);
+        let mut absence = turn.now.saturating_sub(self.scheduler.now);
+        self.scheduler.now += absence;
         self.horizon = turn.horizon.max(self.scheduler.now);
         for input in turn.inputs {
             match input {
@@ -141,6 +144,11 @@ impl Kernel {
                     self.scheduler.wake(Wait::Disk, usize::MAX);
                 }
                 Input::WallClock(error_secs) => self.clock.wall_error_secs = error_secs,
+                Input::Names(names) => self.names = names,
+                Input::Slept => {
+                    self.clock.slept += absence;
+                    self.scheduler.postpone(std::mem::take(&mut absence));
+                }
                 Input::Signal(signal) => {
                     // SAFETY: the handler runs at once on this thread, and reaches the real system.
                     unsafe { libc::raise(signal) };

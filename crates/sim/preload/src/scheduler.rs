@@ -53,6 +53,13 @@ impl Scheduler {
         self.threads.push(Thread { id, baton, wait: None, due: self.now });
     }
 
+    /// Moves all deadlines by a span that the process's clock has not counted.
+    pub fn postpone(&mut self, span: Nanos) {
+        for thread in self.threads.iter_mut().filter(|thread| thread.wait.is_some()) {
+            thread.due = thread.due.saturating_add(span);
+        }
+    }
+
     pub fn is_alive(&self, id: libc::pthread_t) -> bool {
         self.threads.iter().any(|thread| thread.id == id)
     }

@@ -3,6 +3,7 @@
 
 pub mod host;
 mod io;
+mod names;
 mod net;
 mod process;
 

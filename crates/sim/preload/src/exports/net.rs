@@ -21,7 +21,11 @@ unsafe fn read_address(address: *const sockaddr_in) -> SocketAddrV4 {
     SocketAddrV4::new(u32::from_be(address.sin_addr.s_addr).into(), u16::from_be(address.sin_port))
 }
 
-unsafe fn write_address(address: SocketAddrV4, to: *mut sockaddr_in, bytes: *mut socklen_t) {
+pub(super) unsafe fn write_address(
+    address: SocketAddrV4,
+    to: *mut sockaddr_in,
+    bytes: *mut socklen_t,
+) {
     if !to.is_null() {
         let address = sockaddr_in {
             sin_family: libc::AF_INET as _,
