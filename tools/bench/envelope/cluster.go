@@ -31,6 +31,7 @@ const clientAddress = "127.0.0.1:2379"
 type cluster struct {
 	members []*member
 	network *testbed.Network
+	names   *testbed.Names // nil unless the peer URLs have host names
 }
 
 // member is one member, and a client connection to it that retries no request.
@@ -63,9 +64,13 @@ func newCluster(binary string, size int, c cell, dir string, seed uint64) (*clus
 	for i := range size {
 		limits, addresses = append(limits, c.limits(i)), append(addresses, testbed.Address(i))
 		name := fmt.Sprintf("m%d", i+1)
+		peerHost := addresses[i].String()
+		if c.usesNames() {
+			peerHost = hostName(i)
+		}
 		initial = append(initial, &proc.Member{
 			Name: name, Dir: filepath.Join(dir, name),
-			ClientURL: "http://" + clientAddress, PeerURL: fmt.Sprintf("%s://%s:2380", scheme, addresses[i]),
+			ClientURL: "http://" + clientAddress, PeerURL: fmt.Sprintf("%s://%s:2380", scheme, peerHost),
 		})
 	}
 	if c.tls {
@@ -78,9 +83,17 @@ func newCluster(binary string, size int, c cell, dir string, seed uint64) (*clus
 		return nil, err
 	}
 	cl := &cluster{network: network}
+	if c.usesNames() {
+		if cl.names, err = testbed.NewNames(network, dir, records(size, rightAddress)); err != nil {
+			return nil, errors.Join(err, cl.close())
+		}
+	}
 	for i, host := range network.Hosts {
 		m := &member{name: initial[i].Name, host: host, dataDir: initial[i].Dir, logPath: initial[i].Dir + ".log"}
 		m.command = slices.Concat([]string{binary}, initial[i].ClusterFlags(initial, "new"), flags)
+		if c.usesNames() {
+			m.command = append(m.command, fmt.Sprintf("--listen-peer-urls=%s://%s:2380", scheme, host.IP))
+		}
 		m.conn, err = grpc.NewClient("passthrough:///"+clientAddress,
 			grpc.WithContextDialer(host.Dial), grpc.WithTransportCredentials(insecure.NewCredentials()),
 			grpc.WithDefaultCallOptions(grpc.MaxCallRecvMsgSize(64<<20)),
@@ -102,6 +115,9 @@ func (c *cluster) close() (err error) {
 		_ = m.conn.Close()
 		m.kill()
 		err = errors.Join(err, os.RemoveAll(m.dataDir))
+	}
+	if c.names != nil {
+		err = errors.Join(err, c.names.Close())
 	}
 	return errors.Join(err, c.network.Close())
 }

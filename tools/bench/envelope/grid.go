@@ -32,10 +32,11 @@ type cell struct {
 	lossPct float64 // in each direction
 	fsync   time.Duration
 	cores   float64
-	largeKB int  // the size of large values, if not 1 MB
-	tls     bool // between the members
-	tuned   bool // the heartbeat interval is the round trip, and the election timeout ten times that
-	corner  bool // part of -corners
+	largeKB int    // the size of large values, if not 1 MB
+	tls     bool   // between the members
+	tuned   bool   // the heartbeat interval is the round trip, and the election timeout ten times that
+	corner  bool   // part of -corners
+	fault   *fault // happens once, after the cluster has formed
 }
 
 var grid = []cell{
@@ -67,6 +68,10 @@ var grid = []cell{
 	{name: "wan-tls", rtt: 120 * ms, jitter: 30 * ms, mbits: 20, lossPct: 0.5, tls: true, corner: true},
 	{name: "small-vm", rtt: 10 * ms, mbits: 50, fsync: 50 * ms, cores: 0.25},
 	{name: "far-and-slow", rtt: 200 * ms, fsync: 200 * ms},
+	{name: "dns-swapped", fault: swappedRecords},
+	{name: "dns-dropping", fault: droppingAddress},
+	{name: "dns-silent", fault: silentServer},
+	{name: "stall", rtt: 40 * ms, fault: stalledQuorum},
 }
 
 // selectCells returns the cells that match one of the comma-separated shell patterns, or all if there is none.
@@ -88,6 +93,15 @@ func selectCells(patterns string, cornersOnly bool) ([]cell, error) {
 		}
 	}
 	return slices.DeleteFunc(cells, func(c cell) bool { return !chosen[c.name] }), nil
+}
+
+func (c cell) usesNames() bool { return c.fault != nil && c.fault.needsDNS }
+
+func (c cell) phases() []phase {
+	if c.fault != nil {
+		return recoveryPhases
+	}
+	return phases
 }
 
 func (c cell) affects(member int) bool { return c.scope == allMembers || member == 0 }
@@ -153,6 +167,9 @@ func (c cell) conditions() string {
 	add(c.tuned, "election timeout %v", 10*c.rtt)
 	add(c.scope == leaderOnly, "leader only")
 	add(c.scope == followerOnly, "one follower only")
+	if c.fault != nil {
+		parts = append(parts, c.fault.text)
+	}
 	add(len(parts) == 0, "none")
 	return strings.Join(parts, ", ")
 }

@@ -35,8 +35,8 @@ func table(outcomes []outcome) string {
 				note(", round %d, etcd: %s", i+1, violation)
 			}
 		}
-		fmt.Fprintf(&rows, "| %s | %s | etcd | %s | |\n", o.cell.name, o.cell.conditions(), columns(etcd))
-		fmt.Fprintf(&rows, "| | | rusd | %s | %s |\n", columns(rusd), word)
+		fmt.Fprintf(&rows, "| %s | %s | etcd | %s | |\n", o.cell.name, o.cell.conditions(), columns(etcd, len(o.cell.phases())))
+		fmt.Fprintf(&rows, "| | | rusd | %s | %s |\n", columns(rusd, len(o.cell.phases())), word)
 	}
 	more, fewer, _ := electionBias(outcomes)
 	fmt.Fprintf(&rows, "\nIn the first rounds, rusd needed more elections than etcd in %d of %d cells, and fewer in %d.\n", more, len(outcomes), fewer)
@@ -47,7 +47,7 @@ func table(outcomes []outcome) string {
 }
 
 // columns returns the failed phases and the elections of each round, and the median failover time and write latency of all rounds.
-func columns(results []*result) string {
+func columns(results []*result, phaseCount int) string {
 	var failed, counts []string
 	var failoverSecs, writeMs []float64
 	anyFailed := false
@@ -59,7 +59,7 @@ func columns(results []*result) string {
 		for _, f := range r.failed {
 			names = append(names, f.phase)
 		}
-		if len(r.passed)+len(r.failed) < len(phases) {
+		if len(r.passed)+len(r.failed) < phaseCount {
 			names = append(names, "rest skipped")
 		}
 		failed = append(failed, strings.Join(names, ", "))

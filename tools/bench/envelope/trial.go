@@ -58,9 +58,10 @@ type trial struct {
 	*cluster
 	cell     cell
 	log      *log.Logger
-	term     uint64 // the highest term seen
-	counted  uint64 // terms up to this one are counted in result.elections
-	largeErr error  // the first failed response to a large write
+	term     uint64  // the highest term seen
+	counted  uint64  // terms up to this one are counted in result.elections
+	bursts   *bursts // the load of a cell with a fault
+	largeErr error   // the first failed response to a large write
 
 	mu     sync.Mutex // guards the rest against concurrent requests
 	result result
@@ -79,7 +80,7 @@ func runTrial(ctx context.Context, s server, c cell, dir string, seed uint64, lo
 		return nil, errors.Join(err, cl.close())
 	}
 	t := &trial{cluster: cl, cell: c, log: logger, counted: s.firstTerm - 1, random: rand.New(rand.NewPCG(seed, 0)), acked: map[string][]byte{}}
-	for _, p := range phases {
+	for _, p := range c.phases() {
 		// The last phase looks for lost writes, which matters most after failures.
 		if ctx.Err() != nil || (len(t.result.failed) >= failedPhasesMax && p.name != phaseVerify) {
 			continue
@@ -104,7 +105,7 @@ func (t *trial) runPhase(ctx context.Context, p phase) bool {
 	switch p.name {
 	case phaseFound, phasePlace:
 		counter = &t.result.elections.founding
-	case phaseFailover:
+	case phaseFailover, phaseFault, phaseLoseOne:
 		counter = &t.result.elections.failover
 	}
 	t.countTerms(counter)
