@@ -8,7 +8,7 @@
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
 # The last release. Set this to the new commit after each release, and run `make keep-store`.
-commit="${RELEASE:-a6505ae065c1be19858e569558b4e04670ee0c9b}"
+commit="${RELEASE:-5cce03e73a4073e918d8e600855c994f8534be8e}"
 kept="${XDG_CACHE_HOME:-$HOME/.cache}/rusd-releases/$commit"
 if [ ! -x "$kept/rusd" ]; then
     if ! git cat-file -e "$commit^{commit}" 2>/dev/null; then
