@@ -159,10 +159,13 @@ model: # the model of cluster identity and membership, with EVENTS more faults t
 etcd-tests: build ## etcd's own end-to-end tests, see docs/etcd-tests.md; ONLY=TestCtlV3 chooses by name
 	scripts/etcd-tests.sh $(ONLY)
 
+# Only documented items are added to this list. The hidden ones are frozen in src/released.rs.
+released_api = tests/tidy/generated/released_api.rs
 .PHONY: keep-store
 keep-store: # after each release: save its store and continuous backup, which all later releases must open, in tests/beside_etcd/etcd_files/stores
 	RUSD_BIN=$$(scripts/last-release.sh) $(cargo_test) --test beside_etcd -- --ignored --exact etcd_files::kept::keep_a_store
-	scripts/released-api.py . >tests/tidy/generated/released_api.rs
+	scripts/released-api.py . | grep -E 'rusd::([A-Z]|pb::)' | grep -vxFf $(released_api) | cat $(released_api) - >target/released_api.rs
+	mv target/released_api.rs $(released_api)
 
 .PHONY: fuzz
 fuzz: ## fuzz the client and peer APIs for MINUTES; SEED repeats a run

@@ -1,7 +1,9 @@
 #!/usr/bin/env python3
 """Prints Rust code that uses everything that the rusd crate exports, including hidden items.
 
-    scripts/released-api.py CHECKOUT >tests/tidy/generated/released_api.rs
+    scripts/released-api.py CHECKOUT
+
+`make keep-store` adds its lines about documented items to tests/tidy/generated/released_api.rs.
 
 It stops compiling if a path, method, field or variant goes away, if a function takes another number
 of arguments, or if a struct that users can construct gains a field. It does not compare types, and

@@ -29,22 +29,22 @@ pub mod boot;
 pub mod cli;
 
 mod member;
+mod released;
 
 pub use member::{Client, Cluster, ClusterBuilder, Error, ErrorKind, Member, MemberBuilder};
 #[doc(inline)]
 pub use rusd_api as pb;
 
-// Paths that released programs may use.
 #[doc(hidden)]
-pub use {
-    rusd_backup as backup,
-    rusd_config::{self as config, memory_limit, names},
-    rusd_frontend::{grpc, http, metrics},
-    rusd_identity as identity,
-    rusd_logging::{self as logging, spans},
-    rusd_server::{self as server, access},
-    rusd_watch::{self as watch, client_stats},
+pub use released::{
+    backup,
+    config::{self, memory_limit, names},
+    grpc, http, identity,
+    logging::{self, spans},
+    metrics,
+    server::{self, access},
+    watch::{self, client_stats},
 };
 #[cfg(feature = "cli")]
 #[doc(hidden)]
-pub use {rusd_doctor as doctor, rusd_proxy as proxy};
+pub use released::{doctor, proxy};
