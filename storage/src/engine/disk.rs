@@ -412,6 +412,16 @@ impl Disk {
         Ok(next_segment != self.synced_segment.load(Ordering::Relaxed))
     }
 
+    /// The segment of sled's log in which the last sync ended, if there was one.
+    pub fn synced_segment(&self) -> Option<u64> {
+        Some(self.synced_segment.load(Ordering::Relaxed)).filter(|it| *it != u64::MAX)
+    }
+
+    /// The kernel may have dropped pages then, so no later sync proves anything.
+    pub fn has_failed_sync(&self) -> bool {
+        self.sync_failed.load(Ordering::Relaxed)
+    }
+
     /// Makes everything inserted so far durable, unless [`Options::without_sync`] forbids it.
     pub fn sync(&self) -> Result<(), StorageError> {
         if let Some(faults) = &self.faults {

@@ -52,6 +52,12 @@ const COMPRESSED_BATCH_BYTES: usize = 32 << 10;
 /// every few such batches reach sled's limit anyway.
 const JOURNALED_BATCH_BYTES_MAX: usize = 192 << 10;
 
+/// Which file's sync makes a batch durable. The table above says when each is chosen.
+enum Commit {
+    Journal,
+    Db,
+}
+
 /// The state of the writer thread.
 pub struct Writer {
     pub(super) shared: Arc<Shared>,
@@ -79,8 +85,6 @@ pub struct Writer {
     pub(super) framed: VecDeque<LogFrame>,
     /// The WAL, which makes entries and votes durable ahead of the Db.
     pub(super) journal: Option<Journal>,
-    /// Whether this batch was acknowledged before its insertion.
-    pub(super) acknowledged: bool,
     /// Jobs of the current batch that have not started.
     pub(super) pending: VecDeque<Job>,
     /// Completions to be called after the next sync.
@@ -112,7 +116,6 @@ impl Writer {
             appending: 0,
             framed: VecDeque::new(),
             journal: None,
-            acknowledged: false,
             pending: VecDeque::new(),
             waiting: VecDeque::new(),
         }
@@ -178,51 +181,99 @@ impl Writer {
         }
         let begun = Instant::now();
         self.compress_large_batch();
-        self.acknowledged = self.commit_to_journal()?;
-        let mut last = None;
+        match self.choose_commit()? {
+            Commit::Journal => self.commit_through_journal(begun),
+            Commit::Db => self.commit_through_db(begun),
+        }
+    }
+
+    /// Syncs the journal, acknowledges the batch, and only then inserts it. So clients wait for one
+    /// small write, and not for sled.
+    fn commit_through_journal(&mut self, begun: Instant) -> Result<(), StorageError> {
+        if !self.write_journal()? {
+            return self.commit_through_db(begun);
+        }
+        let last_append = self.insert_pending()?;
+        // These are the empty completions that `write_journal` has left in the jobs.
+        self.waiting.clear();
+        // The last entries stay buffered, so that later batches fill their frame.
+        let dead = self.finish_insertion(last_append, begun)?;
+        // Sync at half of sled's limit, to avoid a sync in the middle of the next batch.
+        if !dead.is_empty() || self.unsynced + self.packed.bytes() >= UNSYNCED_BYTES_MAX / 2 {
+            self.sync_all()?;
+        }
+        self.remove(dead);
+        Ok(())
+    }
+
+    /// Inserts the batch, syncs the Db, and then acknowledges the batch.
+    fn commit_through_db(&mut self, begun: Instant) -> Result<(), StorageError> {
+        let last_append = self.insert_pending()?;
+        self.flush_packed()?;
+        let dead = self.finish_insertion(last_append, begun)?;
+        // State frames alone need no sync, because the log can rebuild them.
+        if dead.is_empty() && self.waiting.is_empty() {
+            return Ok(());
+        }
+        if self.journal.as_ref().is_some_and(|it| it.has_records() || it.is_lost()) {
+            self.renew_journal()?;
+        } else {
+            self.sync()?;
+        }
+        self.shared.metrics.commits.took(begun.elapsed());
+        let unsynced = self.unsynced + self.packed.bytes();
+        assert_eq!(unsynced, 0, "bytes are about to be acknowledged before their sync");
+        self.complete_waiting();
+        self.raise_watermark();
+        self.remove(dead);
+        Ok(())
+    }
+
+    /// Runs the jobs of the batch in order. Returns the number of its last append.
+    fn insert_pending(&mut self) -> Result<Option<u64>, StorageError> {
+        let mut last_append = None;
         while let Some(job) = self.pending.pop_front() {
             if let Job::Append(_, number, _) = &job {
-                last = Some(*number);
+                last_append = Some(*number);
             } else if job.is_state_change() && self.disk.segments().is_some() {
+                // It goes to a file of its own, and counts only once a manifest lists it.
                 self.reporting_stalls(|writer| writer.job(job))?;
                 continue;
             } else {
+                // Earlier entries must be in the Db first. For example, a truncation cuts them.
                 self.flush_packed()?;
                 self.publish();
             }
             self.job(job)?;
         }
-        if !self.acknowledged {
-            self.flush_packed()?;
-        }
+        Ok(last_append)
+    }
+
+    /// Shows the new frames to readers, and frees the memory of their entries. Returns the segments
+    /// that no manifest lists any more.
+    fn finish_insertion(
+        &mut self,
+        last_append: Option<u64>,
+        begun: Instant,
+    ) -> Result<DeadSegments, StorageError> {
         let dead = self.commit_segments_if_due()?;
         self.publish();
-        if let Some(number) = last {
+        if let Some(number) = last_append {
             let mut log = self.shared.log.lock();
             log.inserted =
                 if self.packed.bytes() > 0 { self.packed_from.saturating_sub(1) } else { number };
             log.evict(self.shared.options.tail_bytes_max);
         }
         self.shared.metrics.inserts.took(begun.elapsed());
-        if self.acknowledged {
-            // Sync at half of sled's limit, to avoid a sync in the middle of the next batch.
-            if !dead.is_empty() || self.unsynced + self.packed.bytes() >= UNSYNCED_BYTES_MAX / 2 {
-                self.sync_all()?;
-            }
-        } else if !dead.is_empty() || !self.waiting.is_empty() {
-            if self.journal.as_ref().is_some_and(|it| it.has_records() || it.is_lost()) {
-                self.renew_journal()?;
-            } else {
-                self.sync()?;
-            }
-            self.shared.metrics.commits.took(begun.elapsed());
-            self.complete_waiting();
-            self.raise_watermark();
-        }
+        Ok(dead)
+    }
+
+    /// Until the Db is synced, a crash would bring back a manifest that lists these segments.
+    fn remove(&mut self, dead: DeadSegments) {
         if !dead.is_empty() {
+            assert_eq!(self.unsynced, 0, "segments are removed before their manifest is synced");
             self.reporting_stalls(|_| dead.remove());
         }
-        Ok(())
     }
 
     /// Moves the entries of a large batch into frames at its front. State frames may always follow
@@ -250,10 +301,9 @@ impl Writer {
         self.shared.directory.format().compresses()
     }
 
-    /// Makes this batch durable through the journal alone, and acknowledges it. Returns false if
-    /// the Db must be synced for it instead.
-    fn commit_to_journal(&mut self) -> Result<bool, StorageError> {
-        let Some(journal) = &mut self.journal else { return Ok(false) };
+    /// Chooses how the batch becomes durable, and empties the journal first if that is needed.
+    fn choose_commit(&mut self) -> Result<Commit, StorageError> {
+        let Some(journal) = &self.journal else { return Ok(Commit::Db) };
         let bytes: usize = self.pending.iter().map(Job::journal_bytes).sum();
         // A disk of its own may be faster, so the journal then takes all that fits.
         let has_own_disk = self.shared.options.journal_dir.is_some();
@@ -261,15 +311,25 @@ impl Writer {
             bytes > if has_own_disk { journal::ITEM_BYTES_MAX } else { JOURNALED_BATCH_BYTES_MAX };
         if is_large && self.pending.iter().all(Job::can_wait) {
             // Replay skips the entries that the Db has, so one sync serves these and the journal's.
-            return Ok(false);
+            return Ok(Commit::Db);
         }
         let by_journal = !is_large && self.pending.iter().all(Job::is_append_only);
         if !(by_journal && journal.fits(bytes)) && journal.has_records() {
             // Only appends can be replayed after a crash regardless of how many the Db has.
             self.sync_all()?;
         }
-        let Some(journal) = self.journal.as_mut().filter(|_| by_journal) else { return Ok(false) };
-        self.pending.iter().for_each(|job| job.add_to(journal));
+        // That sync may have found the journal deleted, and no room for another.
+        Ok(if by_journal && self.journal.is_some() { Commit::Journal } else { Commit::Db })
+    }
+
+    /// Writes the batch to the journal, and acknowledges it. Returns false if the journal has
+    /// failed. It is then given up, and the batch is untouched.
+    fn write_journal(&mut self) -> Result<bool, StorageError> {
+        let journal = self.journal.as_mut().expect("`choose_commit` has seen it");
+        for job in &self.pending {
+            assert!(job.is_append_only(), "the journal cannot replay this job");
+            job.add_to(journal);
+        }
         if !journal.has_next() {
             // Earlier writes are durable, and these jobs have nothing to log.
             self.waiting.extend(self.pending.iter_mut().filter_map(Job::take_completion));
@@ -318,22 +378,16 @@ impl Writer {
     /// Calls the newest completion first: openraft tracks only the newest, so it wakes once per
     /// batch.
     fn complete_waiting(&mut self) {
+        assert!(!self.disk.has_failed_sync(), "a write is acknowledged after a failed sync");
         while let Some(done) = self.waiting.pop_back() {
             done(Ok(()));
-        }
-    }
-
-    /// Calls `done` after the Db's next sync, unless the batch is already acknowledged.
-    fn wait(&mut self, done: Completion) {
-        if !self.acknowledged {
-            self.waiting.push_back(done);
         }
     }
 
     fn job(&mut self, job: Job) -> Result<(), StorageError> {
         match job {
             Job::Append(entries, number, done) => {
-                self.wait(done);
+                self.waiting.push_back(done);
                 self.appending = number;
                 entries.iter().try_for_each(|entry| self.append(entry))
             }
@@ -341,15 +395,15 @@ impl Writer {
                 frames.iter().try_for_each(|frame| self.insert_log_frame(frame))
             }
             Job::Truncate(from, done) => {
-                self.wait(done);
+                self.waiting.push_back(done);
                 self.truncate(from)
             }
             Job::Purge(upto, done) => {
-                self.wait(done);
+                self.waiting.push_back(done);
                 self.purge(upto)
             }
             Job::Vote(vote, done) => {
-                self.wait(done);
+                self.waiting.push_back(done);
                 self.count(INSERTED_BYTES_MIN)?;
                 self.disk.put_meta("vote", &vote)?;
                 self.vote = Some(vote);
@@ -360,7 +414,7 @@ impl Writer {
             Job::Rewrite(frame) => self.rewrite(*frame),
             Job::Seal => self.disk.segments().map_or(Ok(()), |segments| segments.seal()),
             Job::Sync(done) => {
-                self.wait(done);
+                self.waiting.push_back(done);
                 self.commit_segments()
             }
             Job::Pointers(done) => {
@@ -370,13 +424,13 @@ impl Writer {
                 Ok(())
             }
             Job::Switch(incoming, to, done) => {
-                self.wait(done);
+                self.waiting.push_back(done);
                 self.switch(*incoming, to)
             }
             Job::Journal(new, done) => {
                 match new.as_ref().map_or(Ok(()), |_| self.shared.directory.set_journal_flag()) {
                     Ok(()) => {
-                        self.wait(done);
+                        self.waiting.push_back(done);
                         self.replace_journal(new.map(|new| *new))
                     }
                     Err(error) => {
@@ -506,7 +560,9 @@ impl DbWriter for Writer {
     fn sync(&mut self) -> Result<(), StorageError> {
         let begun = Instant::now();
         self.shared.metrics.syncing();
+        let before = self.disk.synced_segment();
         self.disk.sync()?;
+        check_sled_premise(before, self.disk.synced_segment());
         self.unsynced = 0;
         self.shared.metrics.fdatasynced(begun.elapsed());
         Ok(())
@@ -519,6 +575,20 @@ impl DbWriter for Writer {
     fn prepare_log_slot(&mut self, part: &StoredPart) -> Result<(), StorageError> {
         if part.bytes.len() >= INSERTED_BYTES_MIN { self.pad_next_log_slot() } else { Ok(()) }
     }
+}
+
+/// [`Disk::needs_sync`] relies on sled writing less than a segment for [`UNSYNCED_BYTES_MAX`] bytes
+/// of insertions. If its log has advanced by two segments between two syncs, a power cut just then
+/// could have damaged the Db. The sync has ended that danger, so stopping would protect nothing.
+fn check_sled_premise(before: Option<u64>, after: Option<u64>) {
+    let advance = before.zip(after).map_or(0, |(before, after)| after.saturating_sub(before));
+    if advance > 1 {
+        tracing::error!(
+            segments = advance,
+            "sled wrote more between two syncs than is safe in a power cut; please report this"
+        );
+    }
+    debug_assert!(advance <= 1, "sled's log has advanced by {advance} segments without a sync");
 }
 
 /// Encodes a log position as the floor key stores it.
