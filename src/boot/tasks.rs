@@ -16,6 +16,7 @@
 
 use super::new_cluster;
 use super::startup_progress::StartupProgress;
+use futures::FutureExt;
 use futures::future::BoxFuture;
 use rusd_canary::Canary;
 use rusd_frontend::grpc::Api;
@@ -37,8 +38,10 @@ use rusd_server::continuous;
 use rusd_server::leases::leadership::RaftLeadership;
 use rusd_server::members::fencing;
 use rusd_server::verdict;
+use rusd_storage::StorageError;
 use rusd_transport::Port;
 use rusd_watch::history::StateHistory;
+use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::runtime::Handle;
@@ -51,6 +54,7 @@ type BackgroundTask = for<'a> fn(&'a Arc<Server>) -> BoxFuture<'a, ()>;
 struct TaskGroup<'a> {
     runtime: &'a Handle,
     end: &'a CancellationToken,
+    server: &'a Server,
 }
 
 impl TaskGroup<'_> {
@@ -63,11 +67,17 @@ impl TaskGroup<'_> {
         self.spawn(name, Box::pin(task(self.end.clone())));
     }
 
+    /// A panic takes the member out of service. Without that, it would go on serving while, for
+    /// example, no lease expires.
+    ///
     /// Not generic, because tokio's task code is compiled again for each type of future.
     fn spawn(&self, name: &'static str, work: BoxFuture<'static, ()>) {
+        let fail = self.server.engine.failure_reporter();
         self.runtime.spawn(async move {
             tracing::trace!(task = name, "task started");
-            work.await;
+            if AssertUnwindSafe(work).catch_unwind().await.is_err() {
+                fail(StorageError::Assertion(format!("the task {name:?} failed an assertion")));
+            }
             tracing::trace!(task = name, "task exited");
         });
     }
@@ -98,7 +108,7 @@ pub fn for_consensus(
     known: Vec<InitialMember>,
 ) {
     let (consensus, liveness) = (&server.consensus, server.members.presence());
-    let group = TaskGroup { runtime: &Handle::current(), end: consensus.stopping() };
+    let group = TaskGroup { runtime: &Handle::current(), end: consensus.stopping(), server };
     group.start("raft status", |_| consensus.clone().track_metrics());
     group.start("leader discovery", |_| consensus.clone().refresh_leader_cache());
     group.start_cancellable("roster", server.roster.clone().follow(consensus.clone()));
@@ -147,7 +157,7 @@ pub fn for_consensus(
 /// Starts the task that keeps the peer connections open. It serves peers too, in tunnels, which
 /// must be as secure as the peer `ports`.
 pub fn for_peers(server: &Server, service: Service, ports: &[Port]) {
-    let group = TaskGroup { runtime: &Handle::current(), end: server.consensus.stopping() };
+    let group = TaskGroup { runtime: &Handle::current(), end: server.consensus.stopping(), server };
     let links = server.consensus.links().clone();
     let liveness = server.members.presence().clone();
     let requires_tls = !ports.iter().all(Port::accepts_plaintext);
@@ -156,7 +166,7 @@ pub fn for_peers(server: &Server, service: Service, ports: &[Port]) {
 
 /// Starts following an etcd cluster, in place of [`for_peers`].
 pub fn for_canary(server: &Arc<Server>) -> Arc<Canary> {
-    let group = TaskGroup { runtime: &Handle::current(), end: server.consensus.stopping() };
+    let group = TaskGroup { runtime: &Handle::current(), end: server.consensus.stopping(), server };
     let (canary, following) = Canary::new(server.clone());
     group.start_cancellable("canary", following);
     canary
@@ -164,13 +174,13 @@ pub fn for_canary(server: &Arc<Server>) -> Arc<Canary> {
 
 /// Starts the tasks that clients need until their last request has finished.
 pub fn for_clients(api: &Api, client_runtime: &Handle, end: &CancellationToken) {
-    let leases = TaskGroup { runtime: &Handle::current(), end };
+    let leases = TaskGroup { runtime: &Handle::current(), end, server: &api.server };
     leases.start("lease expiry", |end| api.leases.clone().run(end));
     leases.start_background("continuous backup", &api.server, |server| {
         Box::pin(continuous::run(server))
     });
     // (4) of `assemble.rs`: not on the consensus runtime.
-    let watches = TaskGroup { runtime: client_runtime, end };
+    let watches = TaskGroup { runtime: client_runtime, end, server: &api.server };
     watches.start("watch dispatcher", |end| api.hub.clone().dispatch(end));
     watches.start("unsynced watchers", |end| api.hub.clone().catch_up(end));
     let (hub, server) = (api.hub.clone(), api.server.clone());
@@ -197,7 +207,7 @@ pub fn for_background_work(
     unnamed: Vec<InitialMember>,
     stop: &CancellationToken,
 ) {
-    let group = TaskGroup { runtime: &Handle::current(), end: stop };
+    let group = TaskGroup { runtime: &Handle::current(), end: stop, server };
     group.start("garbage collection", |stop| compactor::collect_garbage(server.clone(), stop));
     group.start("certificates", |stop| server.certificates.clone().watch(stop));
     group.start_background("certificate renewals", server, |server| {
@@ -263,7 +273,7 @@ pub fn for_bootstrap(
     has_new_address: bool,
     progress: &Arc<StartupProgress>,
 ) {
-    let group = TaskGroup { runtime: &Handle::current(), end: server.consensus.stopping() };
+    let group = TaskGroup { runtime: &Handle::current(), end: server.consensus.stopping(), server };
     group.start_cancellable(
         "bootstrap",
         new_cluster::bootstrap_cluster(

@@ -386,6 +386,9 @@ impl WatchStream {
         let Some(entry) = self.current(&watcher) else { return };
         entry.idle = false;
         let last = events.last().map_or(0, |event| event.revision());
+        // Its client would resume after `seen`, and never get an earlier event.
+        let first = events.first().map_or(0, |event| event.revision());
+        assert!(first > entry.seen, "a watch at revision {} gets revision {first}", entry.seen);
         entry.seen = last;
         let revision = if revision == 0 { last } else { revision };
         self.outbox.push_back(Response {

@@ -262,7 +262,8 @@ impl StreamQueue {
         self.events.fetch_add(item.events(), Ordering::Relaxed);
         // The channel cannot be full, because `items` never undercounts it. If it is closed, the
         // stream is closing.
-        let _ = self.sender.try_send(item);
+        let is_full = matches!(self.sender.try_send(item), Err(mpsc::error::TrySendError::Full(_)));
+        assert!(!is_full, "events that count as delivered were dropped");
     }
 
     /// Must be called for each dequeued item. Returns true if blocked watchers should be unblocked.

@@ -452,7 +452,13 @@ impl State {
         proposal: &Proposal,
     ) -> Result<(ApplyResult, (Stopwatch, Duration)), StorageError> {
         let watch = Stopwatch::start();
+        let before = parts.store.revision();
         let result = command(parts, position, proposal)?;
+        // This depends on the command, so in a release one request could stop all members.
+        debug_assert!(
+            result.is_ok() || parts.store.revision() == before,
+            "the rejected command at {position:?} has changed keys"
+        );
         let (took, measures) = (watch.elapsed(), parts.log.measures());
         let Some(kind) = proposal.command.as_ref().and_then(CommandKind::of) else {
             return Ok((result, (watch, took)));

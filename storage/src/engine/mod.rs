@@ -511,6 +511,14 @@ impl Engine {
         self.shared().failure.send_if_modified(|failure| failure.replace(error.clone()).is_none());
     }
 
+    /// Like [`Self::fail`], for a holder that must not keep the store open and locked.
+    pub fn failure_reporter(&self) -> impl FnOnce(StorageError) + Send + use<> {
+        let sender = self.shared().failure.clone();
+        move |error| {
+            sender.send_modify(|failure| _ = failure.get_or_insert(error));
+        }
+    }
+
     /// Drains the queue and stops the writer. The directory's lock is released when the last
     /// clone is dropped.
     pub fn close(&self) -> Result<(), StorageError> {

@@ -350,7 +350,8 @@ impl WriteTxn<'_> {
         if self.changed() {
             // The state log must hold the changes before their revision becomes visible.
             self.store.log.end();
-            self.store.revision.store(self.main, Ordering::Release);
+            let before = self.store.revision.swap(self.main, Ordering::Release);
+            assert_eq!(before + 1, self.main, "a revision is skipped, or assigned twice");
         }
         if self.changed() { self.main } else { self.main - 1 }
     }

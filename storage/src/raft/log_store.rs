@@ -371,6 +371,9 @@ impl RaftLogStorage<TypeConfig> for LogStore {
 
     async fn save_vote(&mut self, vote: &Vote) -> Result<(), io::Error> {
         let vote = *vote;
+        // A member that returns to an earlier term could vote twice in it.
+        let term = self.saved.lock().vote.map_or(0, |saved| saved.leader_id.term);
+        assert!(vote.leader_id.term >= term || self.engine.any_order(), "{vote} after term {term}");
         self.vote.set(vote);
         durable(|done| self.engine.save_vote(encode_vote(&vote), done)).await?;
         self.saved.lock().vote = Some(vote);

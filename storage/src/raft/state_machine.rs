@@ -156,6 +156,10 @@ impl StateMachine {
             let detail = format!("entry {} came after entry {}", at.index, last.index);
             return Err(damaged(&self.engine.directory(), "order of applied entries", detail));
         }
+        debug_assert!(
+            last.is_none_or(|last| last.term <= at.term) || self.engine.any_order(),
+            "entry {at:?} follows {last:?}"
+        );
         if entry
             .payload
             .command
@@ -267,6 +271,11 @@ impl StateMachine {
         Received { incoming, parts, position: at }: Received,
         floor: Option<LogPosition>,
     ) -> Result<(), StorageError> {
+        let applied = self.state.applied();
+        assert!(
+            applied.is_none_or(|applied| applied.index <= at.index) || self.engine.any_order(),
+            "a state at {at:?} would replace one at {applied:?}"
+        );
         // Frames of the old state must not be queued after the switch, for they would become part
         // of the new state.
         let old = self.state.parts();

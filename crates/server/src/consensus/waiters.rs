@@ -11,6 +11,8 @@ use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use tokio::sync::{oneshot, watch};
 
 const SHARDS: usize = 16;
+/// How many of this process's latest proposals are checked for being applied twice.
+const RECENT_PROPOSALS: usize = 1024;
 
 /// Why a proposal has no result.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -51,6 +53,8 @@ pub struct Waiters {
     next: AtomicU64,
     shards: [Mutex<Shard>; SHARDS],
     count: AtomicUsize,
+    /// The sequence numbers that were applied last, each at its remainder.
+    recent: Box<[AtomicU64]>,
     /// Applied index, 1-based as in etcd (openraft's + 1).
     applied: watch::Sender<u64>,
     applied_now: AtomicU64,
@@ -86,6 +90,7 @@ impl Waiters {
             next: AtomicU64::new(1),
             shards: Default::default(),
             count: AtomicUsize::new(0),
+            recent: (0..RECENT_PROPOSALS).map(|_| AtomicU64::new(0)).collect(),
             applied: watch::Sender::new(0),
             applied_now: AtomicU64::new(0),
             epoch: watch::Sender::default(),
@@ -190,8 +195,12 @@ impl Waiters {
 }
 
 impl ResultSink for Waiters {
-    fn applied(&self, origin: u64, sequence: u64, _position: LogPosition, result: ApplyResult) {
-        if origin == self.origin {
+    fn applied(&self, origin: u64, sequence: u64, position: LogPosition, result: ApplyResult) {
+        if origin == self.origin && sequence != 0 {
+            // A retry keeps its number, and is sent only if the first attempt is lost for good.
+            let slot = &self.recent[sequence as usize % RECENT_PROPOSALS];
+            let earlier = slot.swap(sequence, Ordering::Relaxed);
+            assert_ne!(earlier, sequence, "a proposal is applied again, at {position:?}");
             self.complete(sequence, Ok(result));
         }
     }

@@ -313,6 +313,7 @@ impl LeaseClock {
             else {
                 continue;
             };
+            assert!(deadline.at <= self.now, "lease {id:x} expires before its deadline");
             deadline.expiry = ExpiryState::Revoking(self.now);
             self.revokes += 1;
             expired.push(id);

@@ -486,6 +486,11 @@ impl Hub {
     fn dispatch_records(&self, from: i64, next: i64, records: Vec<Record>) -> i64 {
         let events: Vec<Arc<Event>> =
             records.into_iter().map(|record| Arc::new(Event::new(record, &self.budget))).collect();
+        let revisions = events.iter().map(|event| event.revision());
+        assert!(
+            std::iter::once(from).chain(revisions).chain([next - 1]).is_sorted(),
+            "the history of revisions {from} to {next} is out of order"
+        );
         let published = self.history.published_since(from).unwrap_or_else(Instant::now);
         let mut shared = self.shared.lock();
         shared.published.record(from, published);
