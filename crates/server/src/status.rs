@@ -4,7 +4,7 @@
 //! that.
 
 use crate::Error;
-use crate::error::DowngradeError;
+use crate::error::{DowngradeError, LoginError};
 use rusd_storage::command::limit::Kind;
 use rusd_storage::{AuthRejection, LimitRejection, Rejection, StorageError};
 use rusd_watch::client_stats::LimitExceeded;
@@ -174,17 +174,42 @@ pub fn exceeded(status: &Status) -> Option<&LimitExceeded> {
     status.source()?.downcast_ref()
 }
 
-/// Copies the exceeded limit, if any, from `other` to `status`.
+/// Marks a status that denies access. Its code does not tell, since etcd's are inconsistent.
+#[derive(Debug, thiserror::Error)]
+#[error("access is denied")]
+struct Denied;
+
+/// Whether an RPC was refused for who its caller is.
+pub(crate) fn is_denial(status: &Status) -> bool {
+    status.code() == Code::PermissionDenied || status.source().is_some_and(|it| it.is::<Denied>())
+}
+
+fn denies_access(error: &Error) -> bool {
+    use AuthRejection::{AuthFailed, AuthOldRevision, PermissionDenied, UserEmpty};
+    matches!(
+        error,
+        Error::InvalidToken
+            | Error::Login(LoginError::NoPassword)
+            | Error::Rejected(Rejection::Auth(
+                AuthFailed | AuthOldRevision | PermissionDenied | UserEmpty
+            ))
+    )
+}
+
+/// Copies the cause of a refusal, which is an exceeded limit or a denial, from `other` to `status`.
 pub fn as_exceeded(mut status: Status, other: &Status) -> Status {
     if let Some(exceeded) = exceeded(other) {
         status.set_source(Arc::new(exceeded.clone()));
+    } else if is_denial(other) {
+        status.set_source(Arc::new(Denied));
     }
     status
 }
 
 impl From<Error> for Status {
     fn from(error: Error) -> Self {
-        match entry(&error) {
+        let is_denied = denies_access(&error);
+        let mut status = match entry(&error) {
             Some((code, text)) => {
                 let mut status = Status::new(code, text);
                 let exceeded = match error {
@@ -207,7 +232,11 @@ impl From<Error> for Status {
                 tracing::error!(%error, "storage error");
                 Status::unknown(error.to_string())
             }
+        };
+        if is_denied {
+            status.set_source(Arc::new(Denied));
         }
+        status
     }
 }
 

@@ -51,15 +51,6 @@ const ROUTINE_METHODS: &[&str] = &[
     "Limits/List",
     "UI/",
 ];
-/// The ends of the messages that deny access. The Lock and Election services lose the codes.
-const DENIALS: [&str; 6] = [
-    "permission denied",
-    "user name is empty",
-    "invalid auth token",
-    "revision of auth store is old",
-    "invalid user ID or password",
-    "no password user",
-];
 /// Failed requests of unknown users that are recorded in each window. Anyone can send them, and
 /// they must not displace the other records.
 const MAX_ANONYMOUS_FAILURES: u64 = 100;
@@ -240,11 +231,7 @@ impl AuditedCall {
         if let Some(command) = facts.pending.take() {
             facts.keys.add_command(&self.log.config, &command, None);
         }
-        let is_denied = error.is_some_and(|error| {
-            facts.is_denied
-                || error.code() == Code::PermissionDenied
-                || DENIALS.iter().any(|denial| error.message().ends_with(denial))
-        });
+        let is_denied = error.is_some_and(|it| facts.is_denied || crate::status::is_denial(it));
         if is_denied {
             facts.keys.abridge();
         } else if !facts.keys.keep_selected() && !facts.is_required {
