@@ -23,6 +23,21 @@ pub enum Action {
     Blocked,
 }
 
+/// Why an object is left out.
+enum Omission {
+    /// The plan does not mention it, such as a pod that its controller makes again.
+    Obvious,
+    Explained(&'static str),
+}
+
+/// What an old object's name holds now.
+enum Name {
+    Free,
+    Terminating,
+    /// The same object, or a newer one.
+    InUse,
+}
+
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 pub struct Conflict {
     pub action: Action,
@@ -209,8 +224,8 @@ impl<'a> Plan<'a> {
         Ok(())
     }
 
-    /// Whether an object is not wanted back, with a reason unless that goes without saying.
-    fn omission(&self, index: usize) -> Option<Option<&'static str>> {
+    /// Whether an object is not wanted back, and why.
+    fn omission(&self, index: usize) -> Option<Omission> {
         let Graph { objects, owners, parent, scope, root, .. } = self.graph;
         let object = &objects[index];
         let is_omitted = |other: &usize| self.omitted.contains(other);
@@ -227,32 +242,31 @@ impl<'a> Plan<'a> {
             _ => false,
         };
         if self.request.exclusions.iter().any(|pattern| excludes(pattern, object)) {
-            Some(Some("it is excluded"))
+            Some(Omission::Explained("it is excluded"))
         } else if index == *root {
             None
         } else if is_remade
             || (!owners[index].is_empty() && owners[index].iter().all(is_omitted))
             || parent[index].iter().any(is_omitted)
         {
-            Some(None)
+            Some(Omission::Obvious)
         } else {
             let reason =
                 "its controller seems to have deleted it. If not, restore it with --object";
-            scope
-                .routine
-                .contains(&object.kv.key)
-                .then(|| (!object.is_automatic()).then_some(reason))
+            let omission =
+                if object.is_automatic() { Omission::Obvious } else { Omission::Explained(reason) };
+            scope.routine.contains(&object.kv.key).then_some(omission)
         }
     }
 
     fn compare(&mut self, index: usize) {
         let object = &self.graph.objects[index];
         if self.same(index).is_none_or(|now| now.is_terminating)
-            && let Some(reason) = self.omission(index)
+            && let Some(omission) = self.omission(index)
         {
             self.omitted.insert(index);
             self.actions[index] = Some(Action::Skip);
-            if let Some(reason) = reason {
+            if let Omission::Explained(reason) = omission {
                 self.decide(index, Action::Skip, reason);
             }
             return;
@@ -282,36 +296,41 @@ impl<'a> Plan<'a> {
         } else {
             "it is still Terminating"
         };
-        match self.current(index).map(|now| now.is_terminating) {
+        let name = match self.current(index) {
+            None => Name::Free,
+            Some(now) if now.is_terminating => Name::Terminating,
+            Some(_) => Name::InUse,
+        };
+        match name {
             _ if object.is_terminating && is_minor => self.actions[index] = Some(Action::Skip),
             _ if object.is_terminating => {
                 self.decide(index, Action::Skip, "it was already being deleted at that revision");
             }
-            None => {}
-            Some(true) if can_unmark && !is_hidden => {}
-            Some(true) if can_unmark => {
+            Name::Free => {}
+            Name::Terminating if can_unmark && !is_hidden => {}
+            Name::Terminating if can_unmark => {
                 let reason = format!("{terminating}. Its old state replaces any later change");
                 self.decide(index, Action::Restore, reason);
             }
-            Some(true) if self.request.output.is_some() => {
+            Name::Terminating if self.request.output.is_some() => {
                 let reason = format!("{terminating}. Apply it once it is gone");
                 self.decide(index, Action::Restore, reason);
             }
-            Some(true) => self.decide(index, refusal, terminating),
+            Name::Terminating => self.decide(index, refusal, terminating),
             // It will be deleted before the manifests can be applied.
-            Some(false)
+            Name::InUse
                 if is_same && self.request.output.is_some() && self.is_root_terminating() => {}
-            Some(false) if is_same => self.actions[index] = Some(Action::Exists),
-            Some(false) if object.is(&["namespaces"]) => {
+            Name::InUse if is_same => self.actions[index] = Some(Action::Exists),
+            Name::InUse if object.is(&["namespaces"]) => {
                 let reason = "its name is taken by a new namespace, which receives the objects";
                 self.decide(index, Action::Skip, reason);
             }
-            Some(false) if is_hidden => {
+            Name::InUse if is_hidden => {
                 let reason = "its name is taken by an encrypted object, which is kept. If an \
                               earlier run has restored it, it was only updated since";
                 self.decide(index, refusal, reason);
             }
-            Some(false) => {
+            Name::InUse => {
                 self.decide(index, refusal, "its name is taken by another object, which is kept");
             }
         }
