@@ -30,6 +30,7 @@ use rusd_identity::remote;
 use rusd_ops::admin::{Admin, AdminError};
 use rusd_storage::LogPosition;
 use rusd_storage::command::ApplyResult;
+use rusd_storage::markers;
 use rusd_storage::{engine, raft};
 use rusd_transport::Dialer;
 use rusd_transport::tls::{Connector, Settings};
@@ -72,9 +73,6 @@ const DRAIN_VARIABLE: &str = "RUSD_KEEP_DRAIN_SECONDS";
 /// The URL of a continuous backup and a `--to-point` in it, from which a new cluster starts.
 const RESTORE_URL_VARIABLE: &str = "RUSD_JOIN_RESTORE_URL";
 const RESTORE_POINT_VARIABLE: &str = "RUSD_JOIN_RESTORE_POINT";
-/// Marker file in the data directory of a member that started without finding a cluster. If a
-/// cluster does exist, it rejects the member, whose data is then worthless.
-const BOOTSTRAP_MARKER: &str = "FOUNDING";
 /// Subdirectory of the data directory to which a removed member's data is moved.
 const REMOVED_DIR: &str = "member.removed";
 
@@ -268,7 +266,7 @@ fn set_aside_removed(config: &Config) -> Result<(), String> {
     let member = member_dir(config);
     // Without the chart, the member reports its removal and exits.
     let Some(mark) =
-        fs::metadata(member.join("REMOVED")).ok().filter(|_| is_true(REPLACES_VARIABLE))
+        fs::metadata(member.join(markers::REMOVED)).ok().filter(|_| is_true(REPLACES_VARIABLE))
     else {
         return Ok(());
     };
@@ -309,7 +307,7 @@ fn has_data(config: &Config) -> bool {
     if !holds_anything(&member) {
         return holds_anything(&successor);
     }
-    let mark = config.data_dir.join(BOOTSTRAP_MARKER);
+    let mark = config.data_dir.join(markers::FOUNDING);
     // With --wal-dir part of the store is elsewhere, and only the member opens both parts.
     if !mark.exists() || config.wal_dir.is_some() {
         return true;
@@ -463,7 +461,7 @@ fn mark_bootstrapping(data_dir: &Path) {
             .recursive(true)
             .mode(0o700)
             .create(data_dir)
-            .and_then(|()| fs::write(data_dir.join(BOOTSTRAP_MARKER), b""));
+            .and_then(|()| fs::write(data_dir.join(markers::FOUNDING), b""));
     }
 }
 

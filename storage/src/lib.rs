@@ -19,6 +19,7 @@ pub mod error;
 pub mod feed;
 pub mod lessor;
 pub mod limits;
+pub mod markers;
 pub mod measure;
 pub mod mvcc;
 pub mod progress;

@@ -10,11 +10,10 @@ use super::inspect::{self, DataSource};
 use super::members::LocalMembers;
 use rusd_storage::StorageError;
 use rusd_storage::engine::write_synced;
+use rusd_storage::markers;
 use serde::{Deserialize, Serialize};
 use std::io;
 use std::path::Path;
-
-const FILE: &str = "RESTORED";
 
 /// A revision and a term. Both are 0 if nothing is known.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -36,11 +35,14 @@ pub(super) struct RestoreRecord {
 
 impl RestoreRecord {
     pub fn save(&self, member: &Path) -> io::Result<()> {
-        write_synced(&member.join(FILE), &serde_json::to_vec(self).expect("numbers always encode"))
+        write_synced(
+            &member.join(markers::RESTORED),
+            &serde_json::to_vec(self).expect("numbers always encode"),
+        )
     }
 
     fn load(member: &Path) -> Option<Self> {
-        serde_json::from_slice(&std::fs::read(member.join(FILE)).ok()?).ok()
+        serde_json::from_slice(&std::fs::read(member.join(markers::RESTORED)).ok()?).ok()
     }
 }
 

@@ -4,15 +4,13 @@
 //! A transfer is counted on disk before it is accepted, which also covers a crash or an OOM kill.
 
 use crate::CanaryError;
+use rusd_storage::markers;
 use std::fs::File;
 use std::io;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-/// In the member directory: the two counts, as one digit each. It is overwritten in place, which
-/// needs no free space.
-const FILE: &str = "CANARY_TRANSFERS";
 /// Transfers without an append after them, from which a canary no longer starts.
 const MAX_FAILED_AT_START: u8 = 2;
 /// Transfers without `STABLE_AFTER` in between, from which it accepts no more.
@@ -30,7 +28,12 @@ pub struct Transfers {
 
 impl Transfers {
     pub fn new(member_dir: &Path) -> Self {
-        Self { path: member_dir.join(FILE), failed: 0, recent: 0, following_since: None }
+        Self {
+            path: member_dir.join(markers::CANARY_TRANSFERS),
+            failed: 0,
+            recent: 0,
+            following_since: None,
+        }
     }
 
     /// Loads the counts, and checks that they can be saved. After an error the leader must get no

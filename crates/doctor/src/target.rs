@@ -6,6 +6,7 @@ use rusd_config::{Config, Flags, flags};
 use rusd_identity::{self as identity, IdentityError, StoredIdentity, bootstrap};
 use rusd_logging::Logging;
 use rusd_server::access::Tokens;
+use rusd_storage::markers;
 use rusd_sys::processes::{self, Process};
 use rusd_transport::Dialer;
 use rusd_transport::tls::{Connector, Settings, TlsError};
@@ -191,7 +192,7 @@ fn only_data_dir(given: &Flags) -> bool {
 pub fn check_markers(target: &Target) -> Option<Finding> {
     let (directory, stored, config) = (&target.member_dir, target.stored()?, &target.config);
     let then = "then move its data directory aside, and start it with an empty one";
-    if directory.join("REMOVED").exists() {
+    if directory.join(markers::REMOVED).exists() {
         let text = format!(
             "member {:x} was removed from its cluster, and can't start on {} again",
             stored.member_id,
@@ -204,8 +205,9 @@ pub fn check_markers(target: &Target) -> Option<Finding> {
         );
         return Some(Finding::error(text, add));
     }
-    let is_rolled_back =
-        directory.join("SET-BACK").exists() && !config.force_new_cluster && !stored.is_canary();
+    let is_rolled_back = directory.join(markers::SET_BACK).exists()
+        && !config.force_new_cluster
+        && !stored.is_canary();
     let replace = format!("`rusd replace {:x}` on a running member, {then}", stored.member_id);
     is_rolled_back.then(|| Finding::error(bootstrap::rolled_back(stored.member_id), replace))
 }

@@ -15,7 +15,7 @@
 //! identity and data.
 
 use super::directory::{
-    REMOVED, check_data_dir, clear_forced, recall_kept_data, reject_etcd_data, warn_if_permissive,
+    check_data_dir, clear_forced, recall_kept_data, reject_etcd_data, warn_if_permissive,
 };
 pub use super::directory::{
     clear_rolled_back, has_joined, is_removed, is_rolled_back, mark_forced, mark_joined,
@@ -50,7 +50,7 @@ pub async fn identify(config: &Config, dialer: &Dialer) -> Result<StoredIdentity
     identity::canary::check_directory(config)?;
     check_data_dir(config)?;
     if let Some(stored) = identity::load(&directory)? {
-        if directory.join(REMOVED).exists() {
+        if directory.join(rusd_storage::markers::REMOVED).exists() {
             recall_kept_data(config);
             return Err(BootstrapError::Removed(config.data_dir.clone()));
         }

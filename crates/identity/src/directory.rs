@@ -5,37 +5,24 @@ use super::errors::{BootstrapError, rolled_back};
 use super::etcd_markers::{self, WAL_MARKER};
 use rusd_config::Config;
 use rusd_storage::engine::{sync_directory, write_synced};
+use rusd_storage::markers;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
-pub(super) const REMOVED: &str = "REMOVED";
-
-/// Marker file of a member that has lost acknowledged entries.
-pub(super) const ROLLED_BACK: &str = "SET-BACK";
-
-/// Marker file: `--force-new-cluster` was applied, and the flag hasn't been removed since.
-const FORCED: &str = "FORCED";
-
-/// Marker file: this data dir has joined its cluster, so its vote counts.
-const JOINED: &str = "JOINED";
-
-/// Holds the revision at which the member was fenced.
-const LAST_REVISION: &str = "LAST_REVISION";
-
-/// Holds the `--wal-dir` of the last start, if it had one.
-const WAL_DIR: &str = "WAL_DIR";
-
 /// Marks the member as removed, so that the next start knows without contacting a peer.
 pub fn mark_removed(member_dir: &Path) {
-    mark(&member_dir.join(REMOVED), "this member was permanently removed from the cluster\n");
+    mark(
+        &member_dir.join(markers::REMOVED),
+        "this member was permanently removed from the cluster\n",
+    );
 }
 
 /// Records that the member's own publish is applied. After a crash the state may not show that
 /// until there is a leader, whose election may need this member's vote.
 pub fn mark_joined(member_dir: &Path) {
     if !has_joined(member_dir)
-        && let Err(error) =
-            std::fs::write(member_dir.join(JOINED), b"").and_then(|()| sync_directory(member_dir))
+        && let Err(error) = std::fs::write(member_dir.join(markers::JOINED), b"")
+            .and_then(|()| sync_directory(member_dir))
     {
         tracing::warn!(%error, "failed to record that this member has joined");
     }
@@ -43,19 +30,19 @@ pub fn mark_joined(member_dir: &Path) {
 
 /// Whether [`mark_joined`] was called for this directory.
 pub fn has_joined(member_dir: &Path) -> bool {
-    member_dir.join(JOINED).exists()
+    member_dir.join(markers::JOINED).exists()
 }
 
 /// Logs what a fenced member's data dir holds, and records that for the starts that are refused.
 pub fn report_kept_data(config: &Config, revision: i64) {
     // Without the file, later messages lack only the number.
-    let _ = std::fs::write(member_dir(config).join(LAST_REVISION), revision.to_string());
+    let _ = std::fs::write(member_dir(config).join(markers::LAST_REVISION), revision.to_string());
     log_kept_data(config, Some(revision));
 }
 
 /// Repeats what [`report_kept_data`] has logged.
 pub(super) fn recall_kept_data(config: &Config) {
-    let recorded = std::fs::read_to_string(member_dir(config).join(LAST_REVISION));
+    let recorded = std::fs::read_to_string(member_dir(config).join(markers::LAST_REVISION));
     log_kept_data(config, recorded.ok().and_then(|text| text.parse().ok()));
 }
 
@@ -76,18 +63,18 @@ pub fn mark_rolled_back(member_dir: &Path, id: u64) -> bool {
          with the data it has. Without this file it starts and votes.\n",
         rolled_back(id)
     );
-    mark(&member_dir.join(ROLLED_BACK), &text)
+    mark(&member_dir.join(markers::SET_BACK), &text)
 }
 
 /// Whether the directory has the rollback marker.
 pub fn is_rolled_back(member_dir: &Path) -> bool {
-    member_dir.join(ROLLED_BACK).exists()
+    member_dir.join(markers::SET_BACK).exists()
 }
 
 /// Removes the rollback marker: in a single-member cluster the vote endangers no other member's
 /// data.
 pub fn clear_rolled_back(member_dir: &Path) {
-    let path = member_dir.join(ROLLED_BACK);
+    let path = member_dir.join(markers::SET_BACK);
     if let Err(error) = std::fs::remove_file(&path)
         && error.kind() != std::io::ErrorKind::NotFound
     {
@@ -99,7 +86,7 @@ pub fn clear_rolled_back(member_dir: &Path) {
 pub fn mark_forced(member_dir: &Path) {
     let text = "--force-new-cluster was applied here, and is ignored until this member has been \
          started without it.\n";
-    let marked = write_synced(&member_dir.join(FORCED), text.as_bytes())
+    let marked = write_synced(&member_dir.join(markers::FORCED), text.as_bytes())
         .and_then(|()| sync_directory(member_dir));
     if let Err(error) = marked {
         tracing::warn!(%error, "failed to record that --force-new-cluster was applied; remove the flag before \
@@ -109,18 +96,18 @@ pub fn mark_forced(member_dir: &Path) {
 
 /// Whether the flag was applied, and hasn't been removed since.
 pub fn was_forced(member_dir: &Path) -> bool {
-    member_dir.join(FORCED).exists()
+    member_dir.join(markers::FORCED).exists()
 }
 
 /// Removes that marker: the flag was removed, so it takes effect the next time.
 pub(super) fn clear_forced(member_dir: &Path) {
     // Usually there is none.
-    let _ = std::fs::remove_file(member_dir.join(FORCED));
+    let _ = std::fs::remove_file(member_dir.join(markers::FORCED));
 }
 
 /// Records `--wal-dir` for `rusd to-etcd`: etcd would take a member without a WAL for a new one.
 pub fn record_wal_dir(member_dir: &Path, wal_dir: Option<&Path>) {
-    let path = member_dir.join(WAL_DIR);
+    let path = member_dir.join(markers::WAL_DIR);
     let wal_dir = wal_dir.map(|given| std::path::absolute(given).unwrap_or_else(|_| given.into()));
     let wal_dir = wal_dir.map(|directory| directory.display().to_string());
     if recorded_wal_dir(member_dir) == wal_dir {
@@ -137,12 +124,12 @@ pub fn record_wal_dir(member_dir: &Path, wal_dir: Option<&Path>) {
 
 /// Returns the `--wal-dir` of the last start.
 pub fn recorded_wal_dir(member_dir: &Path) -> Option<String> {
-    std::fs::read_to_string(member_dir.join(WAL_DIR)).ok()
+    std::fs::read_to_string(member_dir.join(markers::WAL_DIR)).ok()
 }
 
 /// Whether the directory has the marker of a removed member.
 pub fn is_removed(member_dir: &Path) -> bool {
-    member_dir.join(REMOVED).exists()
+    member_dir.join(markers::REMOVED).exists()
 }
 
 fn mark(path: &Path, text: &str) -> bool {

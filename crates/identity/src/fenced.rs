@@ -6,14 +6,12 @@
 //! | `FORKED` | these peers have forced a new cluster | believe them that it was removed |
 
 use rusd_storage::engine::{sync_directory, write_synced};
+use rusd_storage::markers;
 use std::path::Path;
-
-const FILE: &str = "FENCED";
-const FORKED_FILE: &str = "FORKED";
 
 /// Marks the directory. `reason` is for the operator who finds the file.
 pub fn mark(member_dir: &Path, reason: &str) {
-    let marked = write_synced(&member_dir.join(FILE), format!("{reason}\n").as_bytes())
+    let marked = write_synced(&member_dir.join(markers::FENCED), format!("{reason}\n").as_bytes())
         .and_then(|()| sync_directory(member_dir));
     if let Err(error) = marked {
         tracing::warn!(%error, "failed to mark the data dir as fenced; its next run serves until a peer contacts it");
@@ -22,14 +20,14 @@ pub fn mark(member_dir: &Path, reason: &str) {
 
 /// Whether the directory has the marker. With `force` it is removed instead.
 pub fn is_marked(member_dir: &Path, force: bool) -> bool {
-    let path = member_dir.join(FILE);
+    let path = member_dir.join(markers::FENCED);
     path.exists() && !(force && std::fs::remove_file(path).is_ok())
 }
 
 /// Records the members that have forced a new cluster while this one had a quorum.
 pub fn save_forked(member_dir: &Path, ids: &[u64]) {
     let lines: Vec<String> = ids.iter().map(|id| format!("{id:x}\n")).collect();
-    let saved = write_synced(&member_dir.join(FORKED_FILE), lines.concat().as_bytes())
+    let saved = write_synced(&member_dir.join(markers::FORKED), lines.concat().as_bytes())
         .and_then(|()| sync_directory(member_dir));
     if let Err(error) = saved {
         tracing::warn!(%error, "failed to record the members that have forced a new cluster");
@@ -38,6 +36,6 @@ pub fn save_forked(member_dir: &Path, ids: &[u64]) {
 
 /// Returns what [`save_forked`] has recorded.
 pub fn load_forked(member_dir: &Path) -> Vec<u64> {
-    let text = std::fs::read_to_string(member_dir.join(FORKED_FILE)).unwrap_or_default();
+    let text = std::fs::read_to_string(member_dir.join(markers::FORKED)).unwrap_or_default();
     text.lines().filter_map(|line| u64::from_str_radix(line, 16).ok()).collect()
 }

@@ -4,11 +4,11 @@
 use crate::InitialMember;
 use rusd_storage::StorageError;
 use rusd_storage::engine::write_durably;
+use rusd_storage::markers;
 use serde::{Deserialize, Serialize};
 use std::path::Path;
 use std::time::{SystemTime, UNIX_EPOCH};
 
-const FILE: &str = "REPAIR";
 const DAY_SECS: u64 = 24 * 60 * 60;
 /// A disk that needs more in a day is broken.
 const MAX_DAILY_REPAIRS: usize = 20;
@@ -77,7 +77,7 @@ fn of_last_day(times: &[u64]) -> impl Iterator<Item = u64> {
 impl RepairRecord {
     /// Reads the record of a member directory.
     pub fn load(member_dir: &Path) -> Self {
-        let parsed = match std::fs::read(member_dir.join(FILE)) {
+        let parsed = match std::fs::read(member_dir.join(markers::REPAIR)) {
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Self::default(),
             read => read.ok().and_then(|bytes| serde_json::from_slice(&bytes).ok()),
         };
@@ -90,7 +90,7 @@ impl RepairRecord {
     /// An I/O error.
     pub fn save(&self, member_dir: &Path) -> Result<(), StorageError> {
         let text = serde_json::to_string_pretty(self).expect("numbers and strings always encode");
-        write_durably(&member_dir.join(FILE), &text)
+        write_durably(&member_dir.join(markers::REPAIR), &text)
     }
 
     /// Counts a repair of the state, which is then to be verified. It must be saved first.

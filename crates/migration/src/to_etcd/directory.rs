@@ -19,6 +19,7 @@ use rusd_gocompat::shell_quote;
 use rusd_identity as identity;
 use rusd_snapshot::contents;
 use rusd_storage::engine::{free_bytes, sync_directory};
+use rusd_storage::markers;
 use serde::{Deserialize, Serialize};
 use std::fs::{self, File, Metadata, TryLockError};
 use std::io::{self, ErrorKind, Write};
@@ -31,10 +32,6 @@ const KEPT: &str = "member.rusd";
 const SWAP: &str = "member.swap";
 /// In `--wal-dir`: the segments that were there before.
 const OLD_WAL: &str = "wal.etcd";
-/// Among etcd's files: the [`Receipt`].
-const RECEIPT: &str = "FROM-RUSD";
-/// Among rusd's files: they must not be used.
-const MARKER: &str = "CONVERTED";
 
 /// What etcd was given. While its log is the same, rusd's files are current.
 #[derive(Debug, Deserialize, Serialize)]
@@ -77,7 +74,7 @@ pub fn check_start(data_dir: &Path, wal_dir: Option<&Path>) -> Result<(), StartR
 }
 
 pub fn reject_kept(member: &Path) -> Result<(), StartRefusal> {
-    let marker = member.join(MARKER);
+    let marker = member.join(markers::CONVERTED);
     if marker.exists() { Err(StartRefusal::Kept(marker)) } else { Ok(()) }
 }
 
@@ -141,7 +138,8 @@ impl DataDir {
     }
 
     pub fn receipt(&self) -> Option<Receipt> {
-        let receipt = serde_json::from_slice(&fs::read(self.member.join(RECEIPT)).ok()?).ok();
+        let receipt =
+            serde_json::from_slice(&fs::read(self.member.join(markers::FROM_RUSD)).ok()?).ok();
         receipt.filter(|it: &Receipt| it.kept.starts_with(KEPT) && !it.kept.contains('/'))
     }
 
@@ -190,7 +188,7 @@ impl DataDir {
     /// Makes the staged files the member's.
     pub fn install(&self, receipt: &Receipt) -> Result<(), ToEtcdError> {
         self.check_space(&self.staged_wal)?;
-        let path = self.staging.join(RECEIPT);
+        let path = self.staging.join(markers::FROM_RUSD);
         let mut file = create(&path)?;
         let json = serde_json::to_vec(receipt).expect("it has no map");
         file.write_all(&json).and_then(|()| file.sync_all()).map_err(failed("write", &path))?;
@@ -255,7 +253,7 @@ impl DataDir {
         if identity::load(&self.staging)?.is_none() {
             return remove(&self.staging);
         }
-        let marker = self.staging.join(MARKER);
+        let marker = self.staging.join(markers::CONVERTED);
         if !marker.exists() {
             create(&marker)?;
         }
@@ -301,7 +299,7 @@ impl DataDir {
         layout::check_movable(&kept)?;
         verify(&kept, member)?;
         rename(&kept, &self.staging)?;
-        remove(&self.staging.join(MARKER))?;
+        remove(&self.staging.join(markers::CONVERTED))?;
         sync(&self.staging)?;
         self.exchange()?;
         // Network file systems can't remove a directory with open files.

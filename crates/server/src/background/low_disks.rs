@@ -10,11 +10,11 @@ use crate::Server;
 use crate::requests::quota;
 use rusd_network::pb::DiskSpace;
 use rusd_storage::command::{AlarmType, alarm::Action};
+use rusd_storage::markers;
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
-const MARKER: &str = "LOW_DISK";
 /// A member that had room counts for this long after it became unreachable. It may be restarting.
 const RESTART_GRACE_PERIOD: Duration = Duration::from_secs(30);
 
@@ -48,7 +48,8 @@ pub(super) struct LowDisks {
 
 impl LowDisks {
     pub fn new(server: &Server) -> Self {
-        let marker = Some(server.engine.directory().join(MARKER)).filter(|path| path.exists());
+        let marker =
+            Some(server.engine.directory().join(markers::LOW_DISK)).filter(|path| path.exists());
         Self { had_room_at: BTreeMap::new(), marker }
     }
 

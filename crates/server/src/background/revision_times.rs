@@ -17,6 +17,7 @@ use crate::Server;
 use parking_lot::Mutex;
 use rusd_config::Retention;
 use rusd_storage::engine::{keep_owner, write_durably};
+use rusd_storage::markers;
 use rusd_storage::raft::run_blocking;
 use std::io::Write;
 use std::path::PathBuf;
@@ -31,8 +32,6 @@ const MIN_SAMPLE_INTERVAL: Duration = Duration::from_millis(100);
 const MAX_SAMPLES: usize = 2048;
 /// Thinning leaves gaps of at most this fraction of their age.
 const AGE_PER_GAP: u32 = 64;
-/// In the member's directory.
-const FILE_NAME: &str = "REVISION_TIMES";
 
 /// A revision that was current at some time.
 #[derive(Clone, Copy, Debug)]
@@ -236,7 +235,8 @@ pub async fn sample(server: &Server) {
     let times = &server.revision_times;
     let open = || {
         let history = server.identity.cluster_id ^ server.state.origin().number();
-        let mut file = TimesFile::new(server.engine.directory().join(FILE_NAME), history);
+        let mut file =
+            TimesFile::new(server.engine.directory().join(markers::REVISION_TIMES), history);
         file.load(times);
         file
     };
@@ -270,7 +270,7 @@ fn hours_at(times: &RevisionTimes, now: Instant, hour: i64) -> Vec<(i64, u64, u6
 #[test]
 fn only_intact_samples_of_the_same_history_are_loaded() {
     let directory = tempfile::tempdir().expect("a directory");
-    let path = directory.path().join(FILE_NAME);
+    let path = directory.path().join(markers::REVISION_TIMES);
     let file = |history| TimesFile::new(path.clone(), history);
     // In the format of release 0.3.0.
     let lines =
@@ -295,7 +295,7 @@ fn no_step_of_the_clock_ages_history_for_compaction() {
     let mut last = Vec::new();
     for (revision, clock_hour) in [(1, 101), (2, 110), (3, 95), (4, 104)] {
         let times = RevisionTimes::default();
-        let mut file = TimesFile::new(directory.path().join(FILE_NAME), 7);
+        let mut file = TimesFile::new(directory.path().join(markers::REVISION_TIMES), 7);
         file.load(&times);
         assert_eq!(times.older_than(hour / 2), Some(revision - 2).filter(|older| *older > 0));
         let at = file.loaded_at + hour;

@@ -14,13 +14,13 @@ use crate::requests::quota::{NEAR_QUOTA_PERCENT, exceeds_quota};
 use rusd_config::ContinuousConfig;
 use rusd_storage::command::AlarmType;
 use rusd_storage::engine::{sync_directory, write_synced};
+use rusd_storage::markers;
 use std::io;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 
-const FILE: &str = "BACKUP_HOLD";
 /// The hold moves this often, or at once if a compaction waits for it.
 const SAVE_INTERVAL: Duration = Duration::from_secs(5);
 /// From this share of the quota on, compaction does not wait for uploads. It must free the space
@@ -46,12 +46,12 @@ pub fn release_hold(member: &Path) {
     if saved_hold(member).is_some_and(|revision| revision < i64::MAX)
         && let Err(error) = save(member, i64::MAX, false)
     {
-        tracing::warn!(%error, "failed to write {FILE}");
+        tracing::warn!(%error, "failed to write {}", markers::BACKUP_HOLD);
     }
 }
 
 fn load(member: &Path) -> Option<(i64, String)> {
-    let text = std::fs::read_to_string(member.join(FILE)).ok()?;
+    let text = std::fs::read_to_string(member.join(markers::BACKUP_HOLD)).ok()?;
     let (revision, inode) = text.strip_suffix('\n')?.split_once(' ')?;
     Some((revision.parse().ok()?, inode.into()))
 }
@@ -64,7 +64,8 @@ fn inode(member: &Path) -> io::Result<String> {
 fn save(member: &Path, revision: i64, has_timeline: bool) -> io::Result<()> {
     let kept = load(member).filter(|_| !has_timeline);
     let inode = kept.map_or_else(|| inode(member), |(_, saved)| Ok(saved))?;
-    let (new, path) = (member.join(format!("{FILE}.new")), member.join(FILE));
+    let path = member.join(markers::BACKUP_HOLD);
+    let new = path.with_extension("new");
     // A full disk needs its compaction. Without the file, a restart keeps no hidden history.
     write_synced(&new, format!("{revision} {inode}\n").as_bytes())
         .and_then(|()| std::fs::rename(&new, &path))
@@ -168,7 +169,7 @@ async fn advance(server: &Server) {
             match tokio::task::spawn_blocking(move || save(&member, hold, has_timeline)).await {
                 Ok(Ok(())) => (saved, had_timeline) = (Some((hold, Instant::now())), has_timeline),
                 Ok(Err(error)) => {
-                    tracing::warn!(%error, "failed to write {FILE}; compaction waits")
+                    tracing::warn!(%error, "failed to write {}; compaction waits", markers::BACKUP_HOLD)
                 }
                 Err(_) => return,
             }
@@ -196,7 +197,8 @@ mod tests {
         let [original, copy] = directories.each_ref().map(tempfile::TempDir::path);
         save(original, 5, false).expect("saved");
         assert!(!is_copy(original));
-        std::fs::copy(original.join(FILE), copy.join(FILE)).expect("copied");
+        std::fs::copy(original.join(markers::BACKUP_HOLD), copy.join(markers::BACKUP_HOLD))
+            .expect("copied");
         for (revision, has_timeline) in [(6, false), (7, true)] {
             save(copy, revision, has_timeline).expect("saved");
             assert_eq!((saved_hold(copy), is_copy(copy)), (Some(revision), !has_timeline));

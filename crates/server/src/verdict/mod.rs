@@ -19,6 +19,7 @@ use rusd_storage::apply::State;
 use rusd_storage::command::Proposal;
 use rusd_storage::command::proposal::Command;
 use rusd_storage::engine::{Engine, sync_directory, write_synced};
+use rusd_storage::markers;
 use rusd_storage::mvcc::Store;
 use rusd_storage::raft::{Translator, run_blocking};
 use rusd_storage::{LogPosition, StorageError};
@@ -29,8 +30,6 @@ use std::time::Duration;
 use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 
-/// The file in the member directory that keeps a canary stopped.
-const MARKER: &str = "CANARY_STOPPED";
 /// Between comparisons, unless `--corrupt-check-time` is set. Kubernetes compacts this often, and
 /// etcd has the hash of each compaction at no cost.
 const DEFAULT_INTERVAL: Duration = Duration::from_secs(300);
@@ -173,12 +172,13 @@ impl AppliedRevisions {
 
 impl Stop {
     fn load(directory: &Path) -> Result<Option<Self>, StorageError> {
-        let bytes = match std::fs::read(directory.join(MARKER)) {
+        let bytes = match std::fs::read(directory.join(markers::CANARY_STOPPED)) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
             read => read.map_err(|error| failed("read", directory, &error))?,
         };
         // A torn marker still means that the canary has stopped.
-        let torn = |_| (0, 0, true, format!("{MARKER} is damaged; an earlier log has the cause"));
+        let text = format!("{} is damaged; an earlier log has the cause", markers::CANARY_STOPPED);
+        let torn = |_| (0, 0, true, text);
         let (index, revision, is_mismatch, reason) =
             serde_json::from_slice::<(u64, i64, bool, String)>(&bytes).unwrap_or_else(torn);
         Ok(Some(Self { index, cause: CanaryStop { revision, is_mismatch }, reason }))
@@ -187,14 +187,18 @@ impl Stop {
     fn save(&self, directory: &Path) -> Result<(), StorageError> {
         let Self { index, cause, reason } = self;
         let json = serde_json::json!([index, cause.revision, cause.is_mismatch, reason]);
-        write_synced(&directory.join(MARKER), format!("{json}\n").as_bytes())
+        write_synced(&directory.join(markers::CANARY_STOPPED), format!("{json}\n").as_bytes())
             .and_then(|()| sync_directory(directory))
             .map_err(|error| failed("write", directory, &error))
     }
 }
 
 fn failed(action: &'static str, directory: &Path, error: &io::Error) -> StorageError {
-    StorageError::Io { action, path: directory.join(MARKER), detail: error.to_string() }
+    StorageError::Io {
+        action,
+        path: directory.join(markers::CANARY_STOPPED),
+        detail: error.to_string(),
+    }
 }
 
 /// Why this canary has stopped serving, if it has.
