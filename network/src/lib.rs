@@ -21,7 +21,6 @@ pub mod forward;
 mod inbound_traffic;
 pub mod liveness;
 mod local_member;
-pub mod log_targets;
 pub mod membership;
 pub mod metrics;
 pub mod pb;
@@ -31,7 +30,6 @@ mod route;
 pub mod routing;
 pub mod service;
 pub mod tick;
-pub mod timeouts;
 mod traffic;
 mod transfer;
 pub mod tunnel;
@@ -47,8 +45,9 @@ pub use liveness::{Liveness, UnreachablePeer};
 pub use local_member::LocalMember;
 pub use metrics::PeerMetrics;
 pub use peer_admission::{Fenced, MembershipView};
+pub use rusd_transport::limits::{MAX_REQUEST_BYTES, RECEIVE_LIMIT_BYTES};
+pub use rusd_transport::timeouts::{self, Timeouts};
 pub use service::Service;
-pub use timeouts::Timeouts;
 pub use transfer::fetch_state;
 pub use voting::UNJOINED_VOTER;
 
@@ -75,14 +74,6 @@ pub fn protocol() -> (u32, u32) {
         announced.unwrap_or((OLDEST_PROTOCOL_VERSION, PROTOCOL_VERSION))
     })
 }
-
-/// Maximum size of an inbound peer message. It doesn't depend on `--max-request-bytes`, because a
-/// smaller value on one member must not stop its replication.
-pub const RECEIVE_LIMIT_BYTES: usize = 64 << 20;
-
-/// Upper bound for the size of a client request: with all overhead it still fits into a message to
-/// any member.
-pub const MAX_REQUEST_BYTES: usize = RECEIVE_LIMIT_BYTES / 2;
 
 const _: () = assert!(
     rusd_storage::command::GRANTS_SINCE <= PROTOCOL_VERSION

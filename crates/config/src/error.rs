@@ -5,7 +5,7 @@ use super::suggestions;
 use super::urls::UrlError;
 use rusd_gocompat::DurationError;
 use rusd_gocompat::quote;
-use rusd_network::MAX_REQUEST_BYTES;
+use rusd_transport::limits::MAX_REQUEST_BYTES;
 use rusd_transport::tls::{Suites, UnknownSuite};
 
 /// An error message with an optional suggestion.

@@ -139,7 +139,7 @@ impl Flags {
 
     /// Adds a notice for each given flag that is deprecated, is capped or has no effect.
     pub(super) fn note_deprecated_and_ignored(&mut self) {
-        if self.uint("max-request-bytes") > rusd_network::MAX_REQUEST_BYTES as u64 {
+        if self.uint("max-request-bytes") > rusd_transport::limits::MAX_REQUEST_BYTES as u64 {
             let message = "requests above 32 MiB cannot be replicated, and are refused";
             self.note(true, message, "max-request-bytes");
         }

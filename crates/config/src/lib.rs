@@ -54,8 +54,8 @@ pub use store_url::{StoreAccess, StoreUrl, StoreUrlError};
 pub use ui::{UiAccess, UiConfig};
 
 use addresses::Addresses;
-use rusd_network::MAX_REQUEST_BYTES;
 use rusd_storage::engine::{Compression, StorageFormat};
+use rusd_transport::limits::MAX_REQUEST_BYTES;
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;

@@ -1,7 +1,7 @@
 //! Timeouts derived from `--heartbeat-interval` and `--election-timeout`.
 
 use super::Config;
-use rusd_network::Timeouts;
+use rusd_transport::timeouts::Timeouts;
 use std::time::Duration;
 
 impl Config {

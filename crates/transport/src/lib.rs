@@ -8,7 +8,8 @@
 //! ```
 //!
 //! A [`Stream`] hides the underlying socket and TLS. Nothing here knows HTTP, gRPC, clients or
-//! members, except the constants of [`limits`], which all HTTP code shares.
+//! members, except the constants of [`limits`], which all HTTP code shares, and the peers'
+//! [`timeouts`], which the configuration needs too.
 
 mod cork;
 mod dial;
@@ -21,6 +22,7 @@ mod proxy;
 mod stream;
 mod target;
 mod tcp;
+pub mod timeouts;
 pub mod tls;
 
 pub use cork::Cork;

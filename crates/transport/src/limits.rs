@@ -21,6 +21,14 @@
 //! Streams read ahead, so that few DATA frames stay unread. Metadata that are slightly too large
 //! fail only their request.
 
+/// Maximum size of an inbound peer message. It doesn't depend on `--max-request-bytes`, because a
+/// smaller value on one member must not stop its replication.
+pub const RECEIVE_LIMIT_BYTES: usize = 64 << 20;
+
+/// Upper bound for the size of a client request: with all overhead it still fits into a message to
+/// any member.
+pub const MAX_REQUEST_BYTES: usize = RECEIVE_LIMIT_BYTES / 2;
+
 /// Flow control window of a client's stream: the largest request at once.
 pub const STREAM_WINDOW_BYTES: u32 = 1 << 20;
 

@@ -50,7 +50,7 @@
 //! failover after a leader's process has exited (`fast_failover.rs`), and asking more voters to
 //! confirm a read (`read.rs`).
 
-use rusd_transport::limits::PEER_STREAM_WINDOW_BYTES;
+use crate::limits::PEER_STREAM_WINDOW_BYTES;
 use std::ops::Range;
 use std::time::Duration;
 

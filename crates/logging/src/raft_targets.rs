@@ -1,7 +1,7 @@
 //! Log filtering: openraft modules that log warnings or errors in normal operation.
 
 /// Modules that warn about normal events: each message that an election makes stale, and a member
-/// that is down, several times per second. [`crate::Liveness`] logs the latter once.
+/// that is down, several times per second. The peer network logs the latter once.
 pub const REPETITIVE: &[&str] = &[
     "openraft::core::raft_core",
     "openraft::core::heartbeat",
