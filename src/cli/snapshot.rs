@@ -96,7 +96,7 @@ fn restore() -> Command {
             "Compact everything below the new revision; required with --bump-revision",
         ))
         .arg(
-            text("wal-dir", "DIR", "", "Has no effect: rusd stores its log with its state")
+            text("wal-dir", "DIR", "", "Has no effect: a restored member has no log yet")
                 .hide(true),
         )
         .arg(

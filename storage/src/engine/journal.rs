@@ -21,7 +21,7 @@
 //! | 32..48 | commit position (term, index + 1; 0 = none) |
 //! | 48.. | items: kind, length, then a vote (1), or term, index and an entry (2) or a frame (3) |
 //!
-//! Only format 2 has frames. The position is that of the first entry, and each part of the body
+//! Format 1 has no frames. Their position is that of the first entry, and each part of the body
 //! follows as codec, length, bytes.
 //!
 //! The Db's key `journal` names the file while it may hold data. So the flag need not be repeated,

@@ -1,29 +1,33 @@
-//! The storage engine, and the only module that uses sled. It has one Db (sled database) with two
-//! trees and a single writer thread. Each tree is a *ring* of reusable *slots* (keys), and each
-//! slot holds one checksummed *frame*. In format 3 the state frames are in segment files instead.
+//! The storage engine, and the only module that uses sled. It keeps two things:
 //!
-//! | module | purpose |
-//! |---|---|
-//! | `content`, `options` | stored data types; configuration |
-//! | `checkpoint` | background syncs of the watermark file `SYNCED` |
-//! | `directory`, `store_path` | lock, pointer to the current Db; renames |
-//! | `format` | the storage format and its conversion |
-//! | `files` | file system primitives and their fallbacks |
-//! | `page_cache`, `readable` | handling of I/O errors from before the start |
-//! | `disk`, `frame`, `body` | the Db and its durability rules; a slot's encoding; compression |
-//! | `sections`, `blocks` | compression of a state frame in pieces; reads of single pieces |
-//! | `journal`, `direct`, `replay` | the write-ahead log (WAL) and its replay |
-//! | `log`, `location` | indexes of log entries and state frames |
-//! | `segments` | the files of state frames, and their manifest |
-//! | `db_writer`, `incoming` | writes in any format; a Db that is being filled |
-//! | `queue`, `writer` | group commit: many producers, one thread that inserts and syncs |
-//! | `open`, `start` | crash recovery: read-only verification, then repair |
-//! | `damage` | what a failed read of the state means |
-//! | `sled_reader` | read-only parser of sled's files |
-//! | `reclaim`, `relocate`, `copy` | returning space; online defragmentation |
-//! | `scrub`, `uncached` | verification of the files in use, past the page cache |
-//! | `remains` | what is readable in a damaged directory |
-//! | `space`, `headroom` | free space and disk-full protection |
+//! - The Raft log is in one Db (sled database), with a journal in front of it. A tree of the Db is
+//!   a *ring* of reusable *slots* (keys), and each slot holds one checksummed *frame*.
+//! - The state is a sequence of frames in *segment* files, which a manifest in the Db lists. The
+//!   older formats 1 and 2 keep these frames in a second ring instead.
+//!
+//! One thread writes both. To follow a write, read `queue`, `writer`, `journal` and `disk`.
+//!
+//! | topic | module | purpose |
+//! |---|---|---|
+//! | writing | `queue`, `writer` | group commit: many producers, one thread that syncs |
+//! | | `journal`, `direct` | the write-ahead log (WAL) |
+//! | | `disk`, `segments` | the Db and its durability rules; the segment files |
+//! | | `db_writer`, `incoming` | writes in any format; a Db that is being filled |
+//! | | `checkpoint` | background syncs of the watermark file `SYNCED` |
+//! | encoding | `content`, `frame`, `body` | stored data types; a slot's bytes; compression |
+//! | | `sections`, `blocks` | compression of a state frame in pieces |
+//! | | `format` | the storage format and its conversion |
+//! | reading | `log`, `location` | indexes of log entries and state frames |
+//! | starting | `open`, `start`, `replay` | read-only verification, then recovery |
+//! | | `sled_reader` | read-only parser of sled's files |
+//! | | `page_cache`, `readable` | handling of I/O errors from before the start |
+//! | damage | `damage` | what a failed read of the state means |
+//! | | `scrub`, `uncached` | verification of the files in use, past the page cache |
+//! | | `remains` | what is readable in a damaged directory |
+//! | space | `space`, `headroom` | free space and disk-full protection |
+//! | | `reclaim`, `relocate`, `copy` | returning space; online defragmentation |
+//! | support | `directory`, `store_path` | lock, pointer to the current Db; renames |
+//! | | `files`, `options`, `metrics` | file system primitives; configuration; measurements |
 
 mod blocks;
 mod body;

@@ -59,14 +59,17 @@ impl Remains {
         let db = member.join(format!("db-{number}"));
         let live_in_db = live_frames(&db).ok();
         let carved = DamagedFile::open(&db.join("db"))?.map(|file| carve_db(&file));
-        let (log, mut frames): (Vec<_>, Vec<_>) =
+        let (log, manifests_and_state): (Vec<_>, Vec<_>) =
             carved.into_iter().flatten().partition(|frame| frame.header.kind == FrameKind::Log);
         let mut manifest = None;
-        frames.retain(|frame| {
+        let mut frames = Vec::new();
+        for frame in manifests_and_state {
             let body = (frame.span() == Span::default()).then(|| frame.body().ok()).flatten();
-            let entries = body.and_then(|body| segments::decode_manifest(&body));
-            entries.map(|entries| manifest = Some(entries)).is_none()
-        });
+            match body.and_then(|body| segments::decode_manifest(&body)) {
+                Some(entries) => manifest = Some(entries),
+                None => frames.push(frame),
+            }
+        }
         let synced = Synced::read(&db).unwrap_or_default();
         let mut remains = Self {
             frames,
