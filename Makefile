@@ -152,8 +152,9 @@ envelope-corners: # four cells of that on a debug build, in about two minutes; s
 	tools/bin/envelope -corners -rusd target/debug/rusd $(if $(SEED),-seed $(SEED))
 
 .PHONY: model
-model: # the model of cluster identity and membership, with EVENTS more faults than in `make test-all`
+model: # the models of membership and of repair, with EVENTS more faults than in `make test-all`
 	MODEL_EVENTS=$(or $(EVENTS),1) $(cargo_test) --test model -- --nocapture
+	MODEL_EVENTS=$(or $(EVENTS),1) $(cargo_test) --lib repair::model -- --nocapture
 
 .PHONY: etcd-tests
 etcd-tests: build ## etcd's own end-to-end tests, see docs/etcd-tests.md; ONLY=TestCtlV3 chooses by name

@@ -310,7 +310,7 @@ groups:
           severity: critical
         annotations:
           summary: etcd member has damaged data.
-          description: '{{ $labels.instance }} of {{ $labels.job }} has not repaired its data. Its log says why.'
+          description: '{{ $labels.instance }} of {{ $labels.job }} has damaged data, or differs from the majority. Run rusd status.'
       - alert: rusdCertificateEnds
         expr: rusd_certificate_expiry_seconds{job=~".*etcd.*"} < 14 * 24 * 60 * 60
         for: 10m

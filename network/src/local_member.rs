@@ -36,6 +36,8 @@ pub trait LocalMember: Send + Sync + 'static {
     async fn read_value(&self, request: pb::ReadValueRequest) -> pb::ReadValueResponse;
     /// Starts a hash comparison. Returns whether this member would repair a difference.
     async fn compare_state(&self) -> bool;
+    /// Whether no snapshot may replace the state, because it may be the only right one.
+    fn keeps_state(&self) -> bool;
     /// Replaces member `old`, if this member is the leader.
     async fn replace(
         &self,

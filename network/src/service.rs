@@ -487,6 +487,11 @@ impl RaftInternal for Service {
         request: Request<Streaming<pb::SnapshotPart>>,
     ) -> Result<Response<pb::SnapshotResponse>, Status> {
         let caller = self.0.admit(&request)?;
+        if self.0.local.keeps_state() {
+            return Err(Status::unavailable(
+                "its data differs from the majority's, and stays until `rusd accept-majority`",
+            ));
+        }
         let permit = self.0.installing.clone().try_acquire_owned().map_err(|_| busy())?;
         let parts = self.0.clone();
         // This handler is cancelled when its connection closes, but the received part must be kept.

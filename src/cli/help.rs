@@ -40,8 +40,8 @@ Usage:
 Commands:
   Inspect  status, top, ui, doctor, history, diff, version
   Operate  add, replace, rejoin, limit, gateway, grpc-proxy
-  Recover  undo, snapshot, backup, restore, salvage, utl
-  Install  bundle, certs, completion, check-takeover, to-etcd
+  Recover  undo, snapshot, backup, restore, salvage, compare, accept-majority
+  Install  bundle, certs, completion, check-takeover, to-etcd, utl
 
 Common flags:
   --name NAME                   Name of this member [default]

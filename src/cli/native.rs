@@ -22,6 +22,8 @@ pub fn commands() -> impl Iterator<Item = NativeCommand> {
         undo::undo(archive::open, records::open, local_connection),
         undo::history(archive::open, local_connection),
         undo::diff(archive::open, local_connection),
+        rusd_ops::divergence::compare(local_connection),
+        rusd_ops::divergence::accept_majority(local_connection),
         members::add(),
         members::replace(),
         super::to_etcd::command(),

@@ -6,9 +6,22 @@ use std::path::{Path, PathBuf};
 
 /// The remedy for an unusable data dir. It starts with the mount, because deleting a data dir whose
 /// disk is merely unmounted loses data.
-pub const REPLACE_ADVICE: &str = "First check that its disk is mounted and healthy, and move the data dir aside. Replace \
-     this member (rusd replace NAME) and start it with an empty data dir, or restore from a \
-     backup if there is no quorum without it";
+pub const REPLACE_ADVICE: &str = "First check that its disk is mounted and healthy. If the other members serve \
+     without it, move the data dir aside, replace this member (rusd replace NAME) and start it \
+     with an empty data dir. If they do not, it may have the only current copy: keep it, and run \
+     `rusd salvage` or restore from a backup";
+
+/// The system's errors that mean damage, when reading meets them. A device reports `EIO`, `ENODATA`
+/// or `EILSEQ`, a file system's checksum `EBADMSG`, and ext4 and XFS use `EUCLEAN` for corrupt
+/// metadata.
+const DAMAGE_ERRORS: &[i32] = &[
+    libc::EIO,
+    libc::ENODATA,
+    libc::EILSEQ,
+    libc::EBADMSG,
+    #[cfg(target_os = "linux")]
+    libc::EUCLEAN,
+];
 
 /// A local storage failure. It is reported to openraft, and the member stops serving.
 #[derive(Clone, Debug, thiserror::Error)]
@@ -112,9 +125,12 @@ impl StorageError {
     pub fn is_damage(&self) -> bool {
         match self {
             Self::Damaged { .. } => true,
-            Self::Io { action: "read", detail, .. } => [libc::EIO, libc::EBADMSG]
-                .into_iter()
-                .any(|code| *detail == std::io::Error::from_raw_os_error(code).to_string()),
+            Self::Io { action, detail, .. } => {
+                let is =
+                    |code: &i32| *detail == std::io::Error::from_raw_os_error(*code).to_string();
+                // These calls read data or metadata. A write that fails has damaged nothing yet.
+                ["read", "open", "stat", "list"].contains(action) && DAMAGE_ERRORS.iter().any(is)
+            }
             _ => false,
         }
     }

@@ -99,12 +99,12 @@ async fn watch(
     opened.expect("a watch").into_inner()
 }
 
-/// A watch must end with a code on which clients resume it, and without an event.
-async fn assert_ends(mut responses: tonic::Streaming<pb::WatchResponse>) {
+/// The error with which a watch ends. It must have no event.
+async fn end_of(mut responses: tonic::Streaming<pb::WatchResponse>) -> Status {
     loop {
         match tokio::time::timeout(TEST_TIMEOUT, responses.message()).await.expect("not silent") {
             Ok(response) => assert!(response.expect("an error").events.is_empty()),
-            Err(status) => return assert_damaged(&status),
+            Err(status) => return status,
         }
     }
 }
@@ -160,14 +160,14 @@ async fn a_damaged_leader_leaves_service_but_keeps_the_quorum() {
     let keep = pb::PutRequest { key: key(3).into(), ignore_value: true, ..Default::default() };
     retry("a put", || async { cluster.client(1).kv.put(keep.clone()).await }).await;
     wait_for_condition(&cluster, 0, "unrepaired").await;
-    assert_ends(idle).await;
+    assert_damaged(&end_of(idle).await);
     assert_damaged(&cluster.client(0).read(key(20), true).await.expect_err("out of service"));
     for (path, code) in
         [("/readyz", 503), ("/health", 503), ("/livez", 200), ("/health?serializable=true", 200)]
     {
         assert_eq!(probe(&cluster, 0, path).await, code, "{path}");
     }
-    let status = run(crate::undo::command(&cluster, &["status"]), TEST_TIMEOUT);
+    let status = online(&cluster, &["status"]);
     assert!(status.stdout.contains("Damaged state on m0"), "{status:?}");
     eventually("another leader", || async { cluster.leader().await.filter(|it| *it != 0) }).await;
     cluster.kill(2);
@@ -223,21 +223,60 @@ async fn a_start_fetches_the_state_until_damage_recurs_too_often() {
     logs(&cluster, 2, "Replace the disk: device ").await;
 }
 
+fn online(cluster: &Cluster, arguments: &[&str]) -> RunOutput {
+    run(crate::undo::command(cluster, arguments), TEST_TIMEOUT)
+}
+
+/// Accepts the majority's state on a member. Returns the path of its old one.
+async fn accept_majority(cluster: &Cluster, member: usize) -> String {
+    let accepted = online(cluster, &["accept-majority", &format!("m{member}")]);
+    assert_eq!(accepted.code, Some(0), "{accepted:?}");
+    logs(cluster, member, "repaired the state").await;
+    wait_equal(cluster, &[0, 1, 2]).await;
+    let kept = fs::read_dir(cluster.members[member].data_dir.join("replaced")).expect("a copy");
+    let mut paths = kept.flatten().map(|entry| entry.path().display().to_string());
+    paths.find(|path| accepted.stdout.contains(path)).expect("the printed path")
+}
+
 #[tokio::test(flavor = "multi_thread")]
-async fn a_diverged_member_is_repaired_without_an_alarm() {
+async fn a_diverged_member_keeps_its_state_and_its_vote_until_a_person_decides() {
     for flag in ["--corrupt-check-time=300ms", "--feature-gates=InitialCorruptCheck=true"] {
         let (mut cluster, _) = altered_cluster(&[flag]).await;
         cluster.start(1);
-        logs(&cluster, 1, "repaired the state").await;
-        wait_equal(&cluster, &[0, 1, 2]).await;
+        wait_for_condition(&cluster, 1, "diverged").await;
+        cluster.terminate(1).await;
+        cluster.start(1);
+        wait_for_condition(&cluster, 1, "diverged").await;
+        assert_damaged(&cluster.client(1).read("k0", true).await.expect_err("out of service"));
+        cluster.kill(2);
+        retry("a write with its vote", || async { cluster.client(0).put("new", "v").await }).await;
+        cluster.start(2);
+        cluster.wait_ready(2).await;
+
+        let status = online(&cluster, &["status"]);
+        assert!(status.code == Some(1) && status.stdout.contains("rusd compare"), "{status:?}");
+        let compared = online(&cluster, &["compare"]);
+        let has_line = |who: &str, what: &str| {
+            compared.stdout.lines().any(|line| line.starts_with(who) && line.ends_with(what))
+        };
+        assert!(
+            has_line("  m0, m2:", "\"right\"") && has_line("  m1:", "\"wrong\""),
+            "{compared:?}"
+        );
+        assert!(compared.code == Some(1) && compared.stdout.contains("1 key differs"));
+        assert_eq!(online(&cluster, &["accept-majority", "m0"]).code, Some(1), "it is intact");
+
+        let kept = accept_majority(&cluster, 1).await;
         let read = retry("a read", || async { cluster.client(1).get("k0").await }).await;
         assert_eq!(read.as_deref(), Some(&b"right"[..]));
+        assert!(offline(&["snapshot", "get", &kept, "k0"]).stdout.contains("wrong"));
+        assert_eq!(online(&cluster, &["compare"]).code, Some(0));
         assert!((0..3).all(|member| !cluster.log(member).contains("CORRUPT")));
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_copy_of_a_diverged_member_does_not_outvote_the_intact_one() {
+async fn a_copy_of_a_diverged_member_does_not_destroy_the_intact_one() {
     let (mut cluster, _) = altered_cluster(&["--corrupt-check-time=300ms"]).await;
     cluster.terminate(2).await;
     cluster.terminate(0).await;
@@ -246,7 +285,14 @@ async fn a_copy_of_a_diverged_member_does_not_outvote_the_intact_one() {
     cluster.start(2);
     logs(&cluster, 2, "repaired the state").await;
     cluster.start(0);
-    eventually("the alarm", || async { alarms(&cluster.client(0)).await?.pop() }).await;
+    wait_for_condition(&cluster, 0, "diverged").await;
+
+    // The manual's way for a minority that is right.
+    for member in 0..3 {
+        cluster.terminate(member).await;
+    }
+    cluster.members[0].flags.push("--force-new-cluster".into());
+    cluster.start(0);
     let read = retry("a read", || async { cluster.client(0).get("k0").await }).await;
     assert_eq!(read.as_deref(), Some(&b"right"[..]));
 }
@@ -288,15 +334,15 @@ async fn with_unfit_delta() -> (Cluster, Vec<u8>) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_unfit_delta_waits_for_its_proposer_which_is_then_repaired() {
+async fn an_unfit_delta_waits_for_its_proposer_which_then_differs() {
     let (mut cluster, written) = with_unfit_delta().await;
     cluster.start(1);
     cluster.start(2);
     logs(&cluster, 1, "needs a value that only its proposer has").await;
     cluster.start(0);
-    logs(&cluster, 0, "repaired the state").await;
-    cluster.wait_all().await;
-    wait_equal(&cluster, &[0, 1, 2]).await;
+    wait_for_condition(&cluster, 0, "diverged").await;
+    cluster.wait_ready(1).await;
+    accept_majority(&cluster, 0).await;
     let read = retry("a read", || async { cluster.client(1).get(swaps::KEY).await }).await;
     assert!(read == Some(written));
 }
@@ -384,7 +430,8 @@ async fn the_only_copy_corrects_one_bit_and_serves_around_more() {
     let overwritten = client.put(key(2), "new").await.expect("a put");
     for start_revision in [2, overwritten] {
         let create = pb::WatchCreateRequest { start_revision, ..create.clone() };
-        assert_ends(watch(&cluster, 0, create).await).await;
+        // After `Unavailable` a client would resume it for ever.
+        assert_eq!(end_of(watch(&cluster, 0, create).await).await.code(), Code::DataLoss);
     }
     assert_eq!(client.get(key(2)).await.expect("a read").as_deref(), Some(&b"new"[..]));
 }

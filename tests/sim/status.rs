@@ -6,7 +6,7 @@ use rusd_sim::protocol::{Command, Machine, TOOL_HOST};
 use serde_json::Value;
 
 /// The findings which say that the service is reduced.
-const OUTAGES: [&str; 12] = [
+const OUTAGES: [&str; 13] = [
     "no_answer",
     "no_majority",
     "no_leader",
@@ -19,6 +19,7 @@ const OUTAGES: [&str; 12] = [
     "overloaded",
     "writes_stalled",
     "damaged",
+    "diverged",
 ];
 
 /// The report, as JSON. Only one may run at a time.

@@ -41,6 +41,11 @@ pub mod inspect {
 pub mod limits {
     include!("generated/rusd.limits.rs");
 }
+/// The decision about a member whose data differs from the majority's.
+#[allow(missing_docs, clippy::all, clippy::pedantic, rust_2018_idioms)]
+pub mod repair {
+    include!("generated/rusd.repair.rs");
+}
 
 /// Encoded descriptors of all of the above, for reflection.
 pub const DESCRIPTORS: &[u8] = include_bytes!("generated/etcd.descriptors.bin");

@@ -218,14 +218,37 @@ impl ClientInner {
     /// Asks a rusd member to fail `/readyz` for a minute, while it goes on serving. Other servers
     /// see only a status request. It is sent once.
     pub async fn request_drain(&self, deadline: Deadline) -> Result<(), RpcError> {
+        self.call_marked("rusd-drain", method::STATUS, Bytes::new(), deadline).await.map(drop)
+    }
+
+    /// Reads even from a rusd member that has left service, so the result may be wrong. It is sent
+    /// once.
+    pub async fn range_unchecked(
+        &self,
+        request: &crate::pb::RangeRequest,
+        deadline: Deadline,
+    ) -> Result<crate::pb::RangeResponse, RpcError> {
+        Ok(decode(
+            self.call_marked("rusd-unchecked", method::RANGE, encode(request), deadline).await?,
+        )?)
+    }
+
+    /// Sends one request with a header that only rusd knows.
+    async fn call_marked(
+        &self,
+        header: &'static str,
+        method: Method,
+        body: Bytes,
+        deadline: Deadline,
+    ) -> Result<Bytes, RpcError> {
         let calling = async {
             let connection = self.balancer.connection().await?;
-            let mut request = self.prepare(Request::new(Bytes::new()), false);
-            request.metadata_mut().insert("rusd-drain", "true".parse().expect("it is ASCII"));
-            Some(send(self.grpc(&connection), method::STATUS, request).await)
+            let mut request = self.prepare(Request::new(body), false);
+            request.metadata_mut().insert(header, "true".parse().expect("it is ASCII"));
+            Some(send(self.grpc(&connection), method, request).await)
         };
         let sent = with_deadline(deadline, calling).await.ok().flatten();
-        Ok(sent.ok_or_else(|| self.timed_out())?.map(drop)?)
+        Ok(sent.ok_or_else(|| self.timed_out())??)
     }
 
     fn call_encoded(

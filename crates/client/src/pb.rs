@@ -25,5 +25,9 @@ pub mod limits {
     include!("generated/rusd.limits.rs");
 }
 
+pub mod repair {
+    include!("generated/rusd.repair.rs");
+}
+
 pub use etcdserverpb::*;
 pub use mvccpb::{Event, KeyValue, event};

@@ -19,7 +19,7 @@ const MAX_DAILY_REPLACEMENTS: usize = 3;
 const MAX_COOLDOWN_SECS: u64 = 60;
 
 /// How the state compares with that of the other members.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Trust {
     /// Its hash has equaled a majority's, or it grew from an empty cluster.
@@ -28,7 +28,7 @@ pub enum Trust {
     Uncompared,
     /// It was just repaired, and is compared before the member serves.
     Unverified,
-    /// It differs from a majority's.
+    /// It differs from a majority's. Only a person's decision replaces it.
     Diverged,
 }
 
@@ -49,8 +49,7 @@ pub struct Replacement {
 pub struct RepairRecord {
     /// `None` before the first comparison or repair.
     pub trust: Option<Trust>,
-    /// Whether the state was copied without a majority, and no other member has confirmed it. Such
-    /// a copy is no second witness for its donor.
+    /// Only release 0.3.0 uses it.
     pub is_unconfirmed_copy: bool,
     /// A copy of the member list, unless it equals that of the identity file.
     pub members: Option<Vec<InitialMember>>,
@@ -101,6 +100,14 @@ impl RepairRecord {
         if self.trust != Some(Trust::Diverged) {
             self.trust = Some(Trust::Unverified);
         }
+    }
+
+    /// Sets the trust, and counts a repair if there is one.
+    pub fn set_trust(&mut self, trust: Trust, is_repair: bool) {
+        if is_repair {
+            self.begin_repair();
+        }
+        self.trust = Some(trust);
     }
 
     /// Whether the last repair has not helped, and was too recent for another. A disk that fails

@@ -12,6 +12,7 @@
 //! | `rusd to-etcd` | `to_etcd.rs` |
 
 pub mod admin;
+pub mod divergence;
 pub mod limits;
 pub mod members;
 pub mod status;

@@ -85,7 +85,7 @@ impl Namespace {
             "/rusd.inspect.Inspect/Clients" => {
                 Status::permission_denied("not within a namespace").into_http()
             }
-            path if path.starts_with("/rusd.limits.") => {
+            path if path.starts_with("/rusd.limits.") || path.starts_with("/rusd.repair.") => {
                 Status::permission_denied("not within a namespace").into_http()
             }
             _ => channel.forward(request).await,

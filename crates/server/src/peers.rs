@@ -189,7 +189,7 @@ impl LocalMember for PeerHandler {
                 self.server.config.election_timeout,
             ) || !self.server.repair.condition().is_serving(),
             is_damaged: repair::is_damaged(&self.server),
-            is_unconfirmed_copy: repair::is_unconfirmed_copy(&self.server),
+            applied_index: Some(self.server.state.applied().map_or(0, |applied| applied.index)),
             revision: self.server.state.store().revision(),
             etcd_version: ETCD_VERSION.into(),
             disk_is_low: self.server.engine.is_low(),
@@ -212,6 +212,10 @@ impl LocalMember for PeerHandler {
     async fn read_value(&self, request: pb::ReadValueRequest) -> pb::ReadValueResponse {
         let value = repair::serve_value(&self.server, request).await.unwrap_or_default();
         pb::ReadValueResponse { value }
+    }
+
+    fn keeps_state(&self) -> bool {
+        self.server.repair.has_diverged()
     }
 
     async fn compare_state(&self) -> bool {

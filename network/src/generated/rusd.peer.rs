@@ -448,9 +448,8 @@ pub struct PingResponse {
     pub is_damaged: bool,
     #[prost(int64, tag = "11")]
     pub revision: i64,
-    /// its state was fetched without a majority
-    #[prost(bool, tag = "12")]
-    pub is_unconfirmed_copy: bool,
+    #[prost(uint64, optional, tag = "13")]
+    pub applied_index: ::core::option::Option<u64>,
     #[prost(message, optional, tag = "20")]
     pub inflow: ::core::option::Option<Inflow>,
     #[prost(message, optional, tag = "21")]

@@ -275,7 +275,7 @@ fn read_ahead(
     loop {
         let chunk = match outgoing.next_chunk() {
             Ok(chunk) => chunk.map(|data| encode_chunk(data, may_compress)),
-            Err(error) => return tracing::error!("failed to read the snapshot: {error}"),
+            Err(error) => return tracing::error!("failed to read the snapshot: {}", error.fault()),
         };
         let is_end = chunk.is_none();
         super::yield_cpu();

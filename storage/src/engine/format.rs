@@ -75,6 +75,11 @@ impl Format {
     pub fn read(directory: &Path, options: &Options) -> Result<Self, StorageError> {
         let path = directory.join(FILE_NAME);
         let stored = match std::fs::read_to_string(&path) {
+            // No release writes that, so no other version would help.
+            Ok(text) if text.trim_matches(['\0', '\n']).is_empty() => {
+                let (what, detail) = ("the format".into(), "the file is empty".into());
+                return Err(StorageError::Damaged { path, what, detail });
+            }
             Ok(text) => Some(Content::parse(&text).ok_or_else(|| StorageError::UnknownFormat {
                 path,
                 found: format!("{:?}", text.trim_end()),

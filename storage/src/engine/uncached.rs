@@ -41,13 +41,11 @@ impl ScrubError {
     }
 
     fn of_io(path: &Path, error: io::Error) -> Self {
-        match error.raw_os_error() {
-            Some(libc::ENOENT) => Self::damaged(path, "file", "it is missing"),
-            Some(libc::EIO | libc::EBADMSG | libc::ENODATA | libc::EILSEQ) => {
-                Self::Lost(failed("read", path)(error))
-            }
-            _ => Self::Postponed(failed("read", path)(error)),
+        if error.kind() == io::ErrorKind::NotFound {
+            return Self::damaged(path, "file", "it is missing");
         }
+        let error = failed("read", path)(error);
+        if error.is_damage() { Self::Lost(error) } else { Self::Postponed(error) }
     }
 }
 

@@ -267,8 +267,9 @@ pub const RUSD_ONLY: &[Flag] = &[
         OneOf(&["on", "off", "rejoin"]),
         "on",
         Implemented,
-        "Replace damaged or diverged state by a healthy peer's. With rejoin, a member whose log or \
-         vote is damaged also moves its data aside and rejoins under a new ID.",
+        "Replace damaged state by a healthy peer's, and take a diverged member out of service. \
+         With rejoin, a member whose log or vote is damaged also moves its data aside and rejoins \
+         under a new ID.",
     ),
     flag(
         "rusd-storage-format",

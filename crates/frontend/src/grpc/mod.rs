@@ -28,6 +28,7 @@ mod range;
 mod range_stream;
 mod read_ahead;
 mod recipe;
+mod repair;
 pub mod response_budget;
 mod response_size;
 mod search;

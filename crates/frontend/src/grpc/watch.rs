@@ -14,6 +14,7 @@ use rusd_api::mvccpb;
 use rusd_logging::spans::{ParentSpan, Span};
 use rusd_server::Error;
 use rusd_server::access::Credentials;
+use rusd_server::repair::Condition;
 use rusd_watch::client_stats::ClientConn;
 use rusd_watch::watcher::Filters;
 use rusd_watch::{CreateRequest, Event, Response, WatchStream, stream};
@@ -47,7 +48,15 @@ impl pb::watch_server::Watch for Api {
         let stream = WatchStream::open_for(caller.clone(), self.hub.clone(), options);
         let failed = stream.failed();
         let requests = Some(RequestReader::new(requests, self.budgets.clone()));
+        // After `Unavailable` clients resume their watches at the same revision, on another member
+        // if they know one. But the only copy would fail at the same record again and again, so a
+        // stream that begins on it ends with a code that cancels its watches.
+        let damage = Status::from(match self.server.repair.condition() {
+            Condition::OnlyCopy => Error::Rejected(rusd_storage::Rejection::Corrupt),
+            _ => Error::Damaged,
+        });
         let session = WatchSession {
+            damage: damage.clone(),
             api: self.clone(),
             credentials,
             installs: self.access.snapshot_installs(),
@@ -64,14 +73,15 @@ impl pb::watch_server::Watch for Api {
                 Err(status) => Some((Err(status), None)),
             }
         });
-        // Clients resume their watches after this code, on another member if they know one.
-        let end = futures::stream::once(async { Err(Error::Damaged.into()) });
+        let end = futures::stream::once(async { Err(damage) });
         Ok(tonic::Response::new(Box::pin(responses.take_until(failed).chain(end).fuse())))
     }
 }
 
 struct WatchSession {
     api: Api,
+    /// Ends the stream if an event cannot be read.
+    damage: Status,
     /// The stream's credentials. A token covers all watches created on the stream while it is
     /// valid.
     credentials: Credentials,
@@ -93,7 +103,7 @@ impl WatchSession {
         loop {
             if let Some(response) = self.stream.pop().await {
                 if response.prev_kv && response.events().iter().any(|it| it.lacks_previous()) {
-                    return Err(Error::Damaged.into());
+                    return Err(self.damage.clone());
                 }
                 return Ok(encode(response, &self.api));
             }

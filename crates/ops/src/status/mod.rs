@@ -214,7 +214,8 @@ Exits with 0 if the cluster is healthy, and 1 if something needs attention.
     unreachable_peers[] IDs of the members that do not respond to its pings
     is_overloaded, are_writes_stalled
     last_scrub, is_scrub_failing, history_age_secs
-    damage            null, repairing, verifying, blocked, only_copy, unrepaired
+    damage            null, repairing, verifying, blocked, only_copy, unrepaired,
+                      diverged
     repair_percent    how much of a peer's state it has fetched
     recent_repairs    in the last 24 hours
     is_backup_failing null without scheduled backups
@@ -244,5 +245,5 @@ store_loose, clusters_differ, backup, continuous_backup,
 continuous_backup_unverified, continuous_backup_retention,
 continuous_backup_unset, canary_stopped, canary_promoted, canary_unverified,
 etcd_diverged, history_conflict, link_down, member_unready, overloaded,
-waits_for_all_voters.
+waits_for_all_voters, diverged.
 ";

@@ -11,7 +11,7 @@
 //! damage. By default it runs so rarely that it uses 0.1% of a core.
 //!
 //! Hashes are compared only at the same revision and compact revision, since both determine what is
-//! hashed. A member that differs from a majority of all members is told to repair itself
+//! hashed. A member that differs from a majority of all members is told to leave service
 //! (`repair/`), and gets etcd's CORRUPT alarm only if it would not. If no
 //! hash has a majority, the alarm names no member (id 0), and is raised only after members without
 //! a comparable hash have had time to respond. A mismatch must be seen twice.
@@ -246,9 +246,6 @@ async fn check(server: &Server, kind: CheckKind) {
         }
     }
     match before {
-        Some(Comparison::Different(_)) if repair::has_unconfirmed_copy(server).await => {
-            raise(server, 0).await;
-        }
         Some(Comparison::Different(whose)) => {
             for id in whose {
                 if !repair::request_comparison(server, id).await {

@@ -1,51 +1,57 @@
-//! Self-repair. State can be fetched; a vote and an acknowledged log position cannot.
+//! Self-repair. State can be fetched from a peer; a vote and an acknowledged log position cannot.
 //!
-//! ```text
-//! a read fails, or the hash differs from a majority's
-//!   -> leave service, hand over leadership; keep voting and appending      (this file)
-//!   -> choose a donor whose hash others share                              (survey.rs)
-//!   -> pause apply, fetch its state, switch to it, apply the backlog       (heal.rs)
-//!   -> compare hashes, serve again                                         (verify.rs)
-//! ```
+//! | file | job |
+//! |---|---|
+//! | `machine.rs` | decides what to do about a damaged or doubtful state. Begin there. |
+//! | `survey.rs` | asks the peers, and concludes who can donate and who agrees |
+//! | `driver.rs`, `unblock.rs` | do it on a running member, which keeps voting and appending |
+//! | `startup.rs` | does it before Raft starts |
+//! | `replace.rs` | gives a member with a damaged log or vote a new ID |
 //!
-//! `startup.rs` does the same before Raft starts. `replace.rs` is for a damaged log or vote.
+//! This file is what the rest of the server sees of it.
 
-mod heal;
+mod driver;
+mod machine;
+#[cfg(test)]
+mod model;
 mod replace;
 mod startup;
 mod survey;
 mod unblock;
-mod verify;
 
 pub use replace::finish_replacement;
 pub(crate) use replace::serve_replace;
 pub use startup::StartupRepair;
 pub(crate) use unblock::serve_value;
-pub use verify::await_first_comparison;
-pub(crate) use verify::request_comparison;
 
 use crate::Server;
+use crate::consensus::Consensus;
+use driver::Driver;
 use futures::future::BoxFuture;
-use rusd_config::RepairMode;
+use machine::{Event, Obstacle};
+use rusd_config::{Config, RepairMode};
 use rusd_identity::InitialMember;
 use rusd_identity::repair_record::{RepairRecord, Trust};
-use rusd_network::tick;
+use rusd_network::{CallError, Client, PeerLinks, TrafficClass, pb, tick};
 use rusd_storage::StorageError;
-use rusd_storage::apply::Pause;
+use rusd_storage::apply::{Pause, State};
 use rusd_storage::cluster::Origin;
-use rusd_storage::engine::Engine;
-use rusd_storage::progress::ProgressTracker;
+use rusd_storage::engine::{Engine, correct_flipped_bits};
+use rusd_storage::progress::{LogBackoff, ProgressTracker};
 use rusd_storage::raft::{StateMachine, run_blocking};
-use std::path::Path;
-use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
-use survey::Survey;
-use tokio::sync::watch;
+use tokio::sync::{Mutex, mpsc, oneshot, watch};
+use tonic::Status;
 
-/// How long a repair waits for members that do not respond, before it does without them.
+/// How long a repair waits for members that are absent or behind, before it does without them.
 const PEER_TIMEOUT: Duration = Duration::from_secs(10);
 /// Apply may pause this long, to fetch a value, before the member leaves service.
 const PAUSE_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long a start waits for its first comparison, and the largest store for which that suffices.
+const FIRST_COMPARISON_TIMEOUT: Duration = Duration::from_secs(2);
+const FIRST_COMPARISON_BYTES_MAX: u64 = 16 << 20;
 
 /// The condition of a member's state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -54,24 +60,27 @@ pub enum Condition {
     Intact,
     /// It is damaged and no peer has a better copy, so the member serves what is intact.
     OnlyCopy,
-    /// It is damaged or has diverged, and is being repaired.
+    /// It is being replaced by a peer's.
     Repairing,
-    /// The same, but repair is off, or has stopped after repeated damage.
+    /// It is damaged, but repair is off, or has stopped after repeated damage.
     Unrepaired,
     /// An entry needs a value that no reachable member has.
     Blocked,
     /// It was repaired, and is being compared with the peers'.
     Verifying,
+    /// It differs from the majority's, and waits for a person's decision.
+    Diverged,
 }
 
 impl Condition {
     /// The conditions with damage, and their names in metrics.
-    pub const DAMAGED: [(Self, &str); 5] = [
+    pub const DAMAGED: [(Self, &str); 6] = [
         (Self::OnlyCopy, "only_copy"),
         (Self::Repairing, "repairing"),
         (Self::Unrepaired, "unrepaired"),
         (Self::Blocked, "blocked"),
         (Self::Verifying, "verifying"),
+        (Self::Diverged, "diverged"),
     ];
 
     /// Whether clients are served.
@@ -80,44 +89,43 @@ impl Condition {
     }
 }
 
-/// Why a repair cannot proceed now.
+/// Why a task has failed.
 #[derive(Debug, thiserror::Error)]
-enum Obstacle {
-    #[error("--rusd-repair is off")]
-    Off,
-    #[error("damage keeps recurring, so repair has stopped. Replace the disk: {0}")]
-    Exhausted(String),
-    #[error(
-        "no reachable member has an intact state. If none ever will, run `rusd salvage` on the \
-         data dirs"
-    )]
-    NoDonor,
-    #[error("the last repair has not helped, so the next one is delayed")]
-    Cooldown,
-    #[error("no majority of the members has confirmed a hash")]
-    NoMajority,
-    #[error(
-        "the write of {0} needs a value that only its proposer has. Start that member; if it is \
-         lost, --force-new-cluster continues without this write"
-    )]
-    NoValue(String),
+enum TaskError {
     #[error("this member's log has not reached the fetched state")]
     Behind,
+    #[error("the write is of {0}")]
+    NoValue(String),
     #[error("{}", .0.message())]
-    Peer(#[from] tonic::Status),
+    Peer(#[from] Status),
     #[error("{}", .0.fault())]
     Storage(#[from] StorageError),
-    #[error("consensus has stopped")]
+    #[error(transparent)]
+    Copy(#[from] rusd_backup::backup_dir::BackupDirError),
+    #[error("the member is stopping")]
     Stopped,
+}
+
+/// What the rest of the server asks of the driver.
+enum Request {
+    Compare {
+        leaves_service: bool,
+        done: oneshot::Sender<()>,
+    },
+    /// The reply is the path of the kept copy.
+    Accept(oneshot::Sender<Result<PathBuf, String>>),
 }
 
 /// A member's view of its own damage.
 pub struct Repair {
     record: watch::Sender<RepairRecord>,
     /// Held while the record is written.
-    saving: tokio::sync::Mutex<()>,
+    saving: Mutex<()>,
     condition: watch::Sender<Condition>,
-    are_all_peers_damaged: AtomicBool,
+    requests: mpsc::Sender<Request>,
+    inbox: Mutex<mpsc::Receiver<Request>>,
+    /// Whether the state had never been compared when this process started.
+    is_first_start: bool,
     /// Entries from here on were never applied by an earlier process.
     first_new_index: u64,
     /// The progress of a state transfer.
@@ -128,13 +136,15 @@ impl Repair {
     /// Continues from the record in the member directory. No entry may have been appended yet.
     pub fn new(engine: &Engine) -> Self {
         let record = RepairRecord::load(&engine.directory());
-        let is_suspect = matches!(record.trust, Some(Trust::Unverified | Trust::Diverged));
-        let condition = if is_suspect { Condition::Verifying } else { Condition::Intact };
+        let state = machine::State::new(record.trust.unwrap_or(Trust::Trusted));
+        let (requests, inbox) = mpsc::channel(1);
         Self {
+            is_first_start: record.trust.is_none(),
             record: watch::Sender::new(record),
-            saving: tokio::sync::Mutex::default(),
-            condition: watch::Sender::new(condition),
-            are_all_peers_damaged: AtomicBool::new(false),
+            saving: Mutex::default(),
+            condition: watch::Sender::new(state.condition()),
+            requests,
+            inbox: Mutex::new(inbox),
             first_new_index: engine.log_bounds().0.map_or(0, |(_, last)| last.index + 1),
             progress: ProgressTracker::default(),
         }
@@ -154,134 +164,154 @@ impl Repair {
     pub fn recent_repairs(&self) -> usize {
         self.record.borrow().recent_repairs()
     }
+
+    /// Whether the state differs from the majority's. Nothing but a person may then replace it.
+    pub(crate) fn has_diverged(&self) -> bool {
+        self.record.borrow().trust == Some(Trust::Diverged)
+    }
+
+    /// States from a migration or restore were made separately, so they may differ from the start.
+    fn lacks_first_comparison(&self, state: &State, me: u64) -> bool {
+        self.record.borrow().trust.is_none()
+            && !matches!(state.origin(), Origin::NONE | Origin::BOOTSTRAPPED)
+            && !peers(state, me).is_empty()
+    }
+
+    /// Changes the record at once, and returns when it is saved. A failure costs only what it says
+    /// after a restart.
+    async fn update(&self, engine: &Engine, change: impl FnOnce(&mut RepairRecord)) {
+        self.record.send_modify(change);
+        let _alone = self.saving.lock().await;
+        let record = self.record.borrow().clone();
+        let directory = engine.directory();
+        if let Err(error) = blocking(move || record.save(&directory)).await {
+            tracing::warn!(%error, "failed to save the repair record");
+        }
+    }
 }
 
 /// Runs until it is cancelled. `known` is the member list of the identity file.
 pub fn run(server: &Server, known: Vec<InitialMember>) -> BoxFuture<'_, ()> {
+    let Server { config, identity, state, engine, consensus, repair, .. } = server;
     Box::pin(async move {
         // Only a member that is alone now, as after a forced start, gets here with this mark.
-        if server.repair.record.borrow().is_rejoining() {
-            update_record(server, |it| (it.must_rejoin, it.replacement) = (false, None)).await;
+        if repair.record.borrow().is_rejoining() {
+            repair.update(engine, |it| (it.must_rejoin, it.replacement) = (false, None)).await;
         }
+        let shared = Default::default();
+        let driver = Driver { config, identity, state, engine, consensus, repair, shared };
         tokio::join!(
-            track_condition(server),
+            driver.run(|is_beyond_doubt| server.propose.allow_deltas(is_beyond_doubt)),
             give_up_leadership(server),
-            copy_member_list(server, &known),
-            heal::run(server),
-            verify::run(server),
+            copy_member_list(&driver, &known),
         );
     })
 }
 
 /// Whether this member's state is unfit to be copied or compared with.
 pub(crate) fn is_damaged(server: &Server) -> bool {
-    server.engine.is_damaged() || trust(server) == Trust::Diverged || is_blocked(server)
+    server.engine.is_damaged() || server.repair.has_diverged() || is_blocked(&server.state)
 }
 
 /// Whether the state may hold values that the cluster never had.
 pub(crate) fn may_be_wrong(server: &Server) -> bool {
-    server.local_corruption.is_corrupt() || is_suspect(server)
+    let trust = server.repair.record.borrow().trust;
+    server.local_corruption.is_corrupt()
+        || matches!(trust, Some(Trust::Unverified | Trust::Diverged))
 }
 
-/// Whether the state was copied without a majority, and is not confirmed yet.
-pub(crate) fn is_unconfirmed_copy(server: &Server) -> bool {
-    server.repair.record.borrow().is_unconfirmed_copy
-}
-
-/// Whether that holds for any member. A majority of equal hashes then proves nothing.
-pub(crate) async fn has_unconfirmed_copy(server: &Server) -> bool {
-    is_unconfirmed_copy(server) || survey(server).await.unconfirmed().next().is_some()
-}
-
-/// Has this member compare its hash with its peers'.
-async fn suspect(server: &Server) {
-    if trust(server) == Trust::Trusted {
-        set_trust(server, Trust::Uncompared).await;
-    }
-}
-
-/// For a member whose hash was seen to differ from a majority's. Returns whether it would repair
-/// that, in which case it serves only after a comparison of its own.
-pub(crate) async fn distrust(server: &Server) -> bool {
-    let would_repair = server.config.repair_mode() != RepairMode::Off;
-    if !would_repair {
-        suspect(server).await;
-    } else if !is_suspect(server) {
-        set_trust(server, Trust::Unverified).await;
-    }
-    would_repair
-}
-
-fn trust(server: &Server) -> Trust {
-    let recorded = server.repair.record.borrow().trust;
-    recorded.unwrap_or_else(|| match server.state.origin() {
-        Origin::NONE | Origin::BOOTSTRAPPED => Trust::Trusted,
-        _ if is_lone(server) => Trust::Trusted,
-        _ => Trust::Uncompared,
-    })
-}
-
-fn is_suspect(server: &Server) -> bool {
-    matches!(trust(server), Trust::Unverified | Trust::Diverged)
-}
-
-fn is_blocked(server: &Server) -> bool {
-    matches!(*server.state.pause().borrow(), Some(Pause::Unreadable(_) | Pause::UnfitDelta(..)))
+fn is_blocked(state: &State) -> bool {
+    matches!(*state.pause().borrow(), Some(Pause::Unreadable(_) | Pause::UnfitDelta(..)))
 }
 
 /// The other members that have a state or a vote.
-fn peers(server: &Server) -> Vec<u64> {
-    let members = server.state.members().into_iter();
-    let counted = members.filter(|member| member.data_dir_id != 0 || !member.is_learner);
-    counted.map(|member| member.id).filter(|id| *id != server.identity.member_id).collect()
+fn peers(state: &State, me: u64) -> Vec<u64> {
+    let counted = state.members().into_iter().filter(|it| it.data_dir_id != 0 || !it.is_learner);
+    counted.map(|member| member.id).filter(|id| *id != me).collect()
 }
 
-fn is_lone(server: &Server) -> bool {
-    peers(server).is_empty()
+/// For a member whose hash was seen to differ from a majority's. Returns whether it takes care of
+/// that, in which case it has left service until a comparison of its own.
+pub(crate) async fn distrust(server: &Server) -> bool {
+    let leaves_service = server.config.repair_mode() != RepairMode::Off;
+    let (done, finished) = oneshot::channel();
+    if server.repair.requests.send(Request::Compare { leaves_service, done }).await.is_ok() {
+        let _ = finished.await;
+    }
+    leaves_service
 }
 
-async fn survey(server: &Server) -> Survey<'_> {
-    let peers = peers(server);
-    let survey = Survey::take(server.consensus.links(), &peers).await;
-    let learners = server.state.members().into_iter().filter(|member| member.is_learner);
-    survey.without_absent(learners.map(|member| member.id).filter(|id| peers.contains(id)))
+/// Has a member compare its hash itself. Returns false if it would go on serving a difference.
+pub(crate) async fn request_comparison(server: &Server, id: u64) -> bool {
+    if id == server.identity.member_id {
+        return distrust(server).await;
+    }
+    tell_to_compare(server.consensus.links(), id).await
 }
 
-async fn set_trust(server: &Server, trust: Trust) {
-    update_record(server, |record| {
-        record.trust = Some(trust);
-        record.is_unconfirmed_copy &= trust != Trust::Trusted;
-    })
-    .await;
-}
-
-/// Changes the record at once, and returns when it is saved. A failure costs only what it says
-/// after a restart.
-async fn update_record(server: &Server, change: impl FnOnce(&mut RepairRecord)) {
-    server.repair.record.send_modify(change);
-    let _alone = server.repair.saving.lock().await;
-    let record = server.repair.record.borrow().clone();
-    let directory = server.engine.directory();
-    if let Err(error) = blocking(move || record.save(&directory)).await {
-        tracing::warn!(%error, "failed to save the repair record");
+/// A member that does not respond is asked again after the next check.
+async fn tell_to_compare(links: &PeerLinks, id: u64) -> bool {
+    let send = |mut client: Client, request| async move { client.compare_state(request).await };
+    let request = pb::CompareStateRequest {};
+    match links.call(id, TrafficClass::Forward, Some(links.timeouts.stall), request, send).await {
+        Ok(response) => response.would_repair,
+        Err(CallError::Failed(status)) => status.code() != tonic::Code::Unimplemented,
+        Err(_) => true,
     }
 }
 
-async fn blocking<T: Send + 'static>(
-    work: impl FnOnce() -> Result<T, StorageError> + Send + 'static,
-) -> Result<T, Obstacle> {
-    Ok(tokio::task::spawn_blocking(work).await.map_err(|_| Obstacle::Stopped)??)
+/// Lets the majority's state replace this member's readable one. Returns the path of its copy, as
+/// soon as that is written.
+///
+/// # Errors
+/// The member waits for no such decision, or the copy cannot be made.
+pub async fn accept_majority(repair: &Repair) -> Result<PathBuf, Status> {
+    let refuse = Status::failed_precondition;
+    if !matches!(
+        repair.condition(),
+        Condition::Diverged | Condition::Blocked | Condition::Verifying
+    ) {
+        return Err(refuse("this member does not wait for a decision about its state".into()));
+    }
+    let (reply, kept) = oneshot::channel();
+    let _ = repair.requests.send(Request::Accept(reply)).await;
+    let kept = kept.await.unwrap_or_else(|_| Err("it is damaged, or has no peers".into()));
+    kept.map_err(|why| {
+        refuse(format!("the state stays, because no copy of it could be kept: {why}"))
+    })
+}
+
+/// After a migration or restore, lets a small store be compared before clients read it.
+pub async fn await_first_comparison(server: &Server) {
+    let Server { repair, state, identity, .. } = server;
+    let is_small = state.sizes().live <= FIRST_COMPARISON_BYTES_MAX;
+    if repair.is_first_start && is_small && server.config.repair_mode() != RepairMode::Off {
+        let mut record = repair.record.subscribe();
+        let compared = async {
+            while repair.lacks_first_comparison(state, identity.member_id)
+                || record.borrow().trust == Some(Trust::Uncompared)
+            {
+                let _ = record.changed().await;
+            }
+        };
+        let _ = tokio::time::timeout(FIRST_COMPARISON_TIMEOUT, compared).await;
+    }
+}
+
+async fn blocking<T: Send + 'static, E: Into<TaskError> + Send + 'static>(
+    work: impl FnOnce() -> Result<T, E> + Send + 'static,
+) -> Result<T, TaskError> {
+    tokio::task::spawn_blocking(work).await.map_err(|_| TaskError::Stopped)?.map_err(E::into)
 }
 
 /// Runs `work` between two entries. Its error closes the store, as an error of apply does.
 async fn between_entries<T: Send + 'static>(
-    server: &Server,
+    consensus: &Consensus,
+    engine: &Engine,
     work: impl FnOnce(&mut StateMachine) -> BoxFuture<'_, Result<T, StorageError>> + Send + 'static,
-) -> Result<T, Obstacle> {
-    let result = server.consensus.raft().with_state_machine(work).await;
-    Ok(result.map_err(|_| Obstacle::Stopped)?.inspect_err(|error| {
-        server.engine.fail(&StorageError::Assertion(error.fault()));
-    })?)
+) -> Result<T, TaskError> {
+    let result = consensus.raft().with_state_machine(work).await.map_err(|_| TaskError::Stopped)?;
+    Ok(result.inspect_err(|error| engine.fail(&StorageError::Assertion(error.fault())))?)
 }
 
 /// This member's state for a damaged peer, as of `min_index` or later.
@@ -293,76 +323,43 @@ pub(crate) async fn serve_state(
     while server.consensus.applied_index() <= min_index && Instant::now() < deadline {
         tick::next().await;
     }
-    let donated =
-        between_entries(server, |state| Box::pin(async { Ok(run_blocking(|| state.donate())) }));
+    let donated = between_entries(&server.consensus, &server.engine, |state| {
+        Box::pin(async { Ok(run_blocking(|| state.donate())) })
+    });
     donated.await.ok()?.filter(|state| state.position().index >= min_index && !is_damaged(server))
 }
 
-/// Whether another repair is allowed.
-fn permit(mode: RepairMode, record: &RepairRecord, directory: &Path) -> Result<(), Obstacle> {
-    if mode == RepairMode::Off {
-        return Err(Obstacle::Off);
+/// Why no automatic repair may begin now.
+fn veto(config: &Config, record: &RepairRecord) -> Option<Obstacle> {
+    match config.repair_mode() {
+        RepairMode::Off => Some(Obstacle::Off),
+        _ if record.is_exhausted() => Some(Obstacle::Exhausted),
+        _ => record.is_cooling_down().then_some(Obstacle::Cooldown),
     }
-    if !record.is_exhausted() {
-        return Ok(());
-    }
-    use std::os::unix::fs::MetadataExt;
-    let device = directory.metadata().map_or(0, |metadata| metadata.dev()) as rustix::fs::Dev;
-    let numbers = format!("{}:{}", rustix::fs::major(device), rustix::fs::minor(device));
-    Err(Obstacle::Exhausted(format!("device {numbers}, which holds {}", directory.display())))
 }
 
-fn permit_now(server: &Server) -> Result<(), Obstacle> {
-    let record = server.repair.record.borrow().clone();
-    permit(server.config.repair_mode(), &record, &server.engine.directory())
-}
-
-/// Waits until `is_met`, which may depend on the damage, the pause, the record and the members.
-async fn wait_until(server: &Server, is_met: impl Fn() -> bool) {
-    let mut damage = server.engine.damage();
-    let mut pause = server.state.pause();
-    let mut record = server.repair.record.subscribe();
-    let mut members = server.state.members_changed();
-    while !is_met() {
-        // `server` keeps the senders alive.
-        tokio::select! {
-            _ = damage.changed() => {}
-            _ = pause.changed() => {}
-            _ = record.changed() => {}
-            _ = members.changed() => {}
+/// The text of an obstacle, with the details that a person needs.
+fn describe(obstacle: Obstacle, failure: Option<TaskError>, directory: &Path) -> String {
+    match (obstacle, failure) {
+        (Obstacle::Exhausted, _) => {
+            let device = directory.metadata().map_or(0, |it| it.dev()) as rustix::fs::Dev;
+            let numbers = format!("{}:{}", rustix::fs::major(device), rustix::fs::minor(device));
+            format!("{obstacle}: device {numbers}, which holds {}", directory.display())
         }
+        (Obstacle::Failure | Obstacle::NoValue, Some(failure)) => format!("{obstacle}: {failure}"),
+        _ => obstacle.to_string(),
     }
 }
 
-/// Publishes the condition, and allows deltas while the state is beyond doubt.
-async fn track_condition(server: &Server) {
-    let facts = || (server.engine.is_damaged(), server.state.is_paused(), trust(server));
-    let mut paused_since: Option<Instant> = None;
-    loop {
-        let seen @ (is_unreadable, is_paused, trust) = facts();
-        paused_since = is_paused.then(|| paused_since.unwrap_or_else(Instant::now));
-        let is_stalled = paused_since.is_some_and(|since| since.elapsed() > PAUSE_TIMEOUT);
-        let is_only_copy = is_lone(server) || server.repair.are_all_peers_damaged.load(Relaxed);
-        let is_diverged = trust == Trust::Diverged;
-        let condition = if is_unreadable && is_only_copy && !is_diverged {
-            if is_stalled { Condition::Blocked } else { Condition::OnlyCopy }
-        } else if is_unreadable || is_diverged {
-            permit_now(server).map_or(Condition::Unrepaired, |()| Condition::Repairing)
-        } else if trust == Trust::Unverified && !is_lone(server) {
-            Condition::Verifying
-        } else if is_stalled {
-            Condition::Blocked
-        } else {
-            Condition::Intact
-        };
-        let published = &server.repair.condition;
-        published.send_if_modified(|now| std::mem::replace(now, condition) != condition);
-        server.propose.allow_deltas(seen == (false, false, Trust::Trusted));
-        tokio::select! {
-            () = wait_until(server, || facts() != seen) => {}
-            () = tick::next(), if is_paused || condition != Condition::Intact => {}
-        }
-    }
+/// Performs [`machine::Task::Correct`].
+async fn correct_segment(path: Option<&Path>) -> Event {
+    let Some(path) = path else { return Event::Failed };
+    let owned = path.to_owned();
+    let Ok(bits @ 1..) = blocking(move || correct_flipped_bits(&owned)).await else {
+        return Event::Failed;
+    };
+    tracing::warn!(path = %path.display(), bits, "no peer has delivered an intact copy; corrected flipped bits from the checksums");
+    Event::Done
 }
 
 /// A damaged member may win an election, because its log may be the only complete one. It hands
@@ -373,7 +370,8 @@ async fn give_up_leadership(server: &Server) {
         let transfer = server.members.leader_transfer();
         if server.consensus.is_leader()
             && let Some(to) = transfer.healthy_successor()
-            && survey(server).await.is_serving(to)
+            && let survey = survey::Survey::take(server.consensus.links(), &[to], 0).await
+            && survey.response(to).is_some_and(|it| !it.is_damaged && !it.disk_is_slow)
         {
             let timeouts = server.consensus.timeouts();
             match transfer.to(to, timeouts.election, timeouts.stall).await {
@@ -386,20 +384,21 @@ async fn give_up_leadership(server: &Server) {
 }
 
 /// Keeps a copy of the member list outside the store, by which a damaged member finds its peers.
-async fn copy_member_list(server: &Server, known: &[InitialMember]) {
-    let is_outdated = || {
-        let members = server.state.members();
-        let record = server.repair.record.borrow();
-        let copy = record.members.as_deref().unwrap_or(known);
-        let has = |id, urls: &[String]| copy.iter().any(|it| it.id == id && it.peer_urls == urls);
-        // A new member passes through lists from before its time.
-        members.iter().any(|member| member.id == server.identity.member_id)
-            && (members.len() != copy.len() || !members.iter().all(|it| has(it.id, &it.peer_urls)))
-    };
+async fn copy_member_list(driver: &Driver<'_>, known: &[InitialMember]) {
+    let mut changed = driver.state.members_changed();
     loop {
-        wait_until(server, is_outdated).await;
-        let members = server.state.members().into_iter().map(initial_member).collect();
-        update_record(server, |record| record.members = Some(members)).await;
+        let members: Vec<_> = driver.state.members().into_iter().map(initial_member).collect();
+        let copy = driver.repair.record.borrow().members.clone().unwrap_or_else(|| known.to_vec());
+        let has = |member: &InitialMember| {
+            copy.iter().any(|it| it.id == member.id && it.peer_urls == member.peer_urls)
+        };
+        // A new member passes through lists from before its time.
+        let is_listed = members.iter().any(|member| member.id == driver.me());
+        if is_listed && (members.len() != copy.len() || !members.iter().all(has)) {
+            driver.repair.update(driver.engine, |record| record.members = Some(members)).await;
+        }
+        // The state keeps the sender alive.
+        let _ = changed.changed().await;
     }
 }
 
@@ -411,34 +410,34 @@ fn initial_member(member: rusd_storage::command::MemberRecord) -> InitialMember 
 struct Attempts {
     since: Instant,
     last_start: Instant,
-    reminder: rusd_storage::progress::LogBackoff,
+    reminder: LogBackoff,
+}
+
+impl Default for Attempts {
+    fn default() -> Self {
+        Self { since: Instant::now(), last_start: Instant::now(), reminder: LogBackoff::after(3) }
+    }
 }
 
 impl Attempts {
     const MIN_DELAY: Duration = Duration::from_millis(100);
     const MAX_DELAY: Duration = Duration::from_secs(2);
-    /// An attempt may read the whole store of every member.
+    /// While a person has to act, a comparison only checks whether the difference has gone.
+    const MAX_DECISION_DELAY: Duration = Duration::from_secs(60);
+    /// An attempt may read the whole store of every member, so it may take a tenth of the time.
     const MAX_SLEEP_FACTOR: u32 = 10;
-
-    fn new() -> Self {
-        let reminder = rusd_storage::progress::LogBackoff::after(3);
-        Self { since: Instant::now(), last_start: Instant::now(), reminder }
-    }
+    /// The delay is this fraction of the repair's age.
+    const AGE_PER_DELAY: u32 = 8;
 
     fn has_waited(&self) -> bool {
         self.since.elapsed() >= PEER_TIMEOUT
     }
 
-    fn log(&mut self, obstacle: &Obstacle) {
-        if self.reminder.is_due() {
-            tracing::error!(%obstacle, "the state is not repaired yet");
-        }
-    }
-
-    /// The time until the next attempt. It grows with the age of the repair.
-    fn next_delay(&mut self) -> Duration {
-        let longest = Self::MAX_DELAY.max(self.last_start.elapsed() * Self::MAX_SLEEP_FACTOR);
-        let delay = (self.since.elapsed() / 8).clamp(Self::MIN_DELAY, longest);
+    fn next_delay(&mut self, obstacle: Obstacle) -> Duration {
+        let usual =
+            if obstacle == Obstacle::Diverged { Self::MAX_DECISION_DELAY } else { Self::MAX_DELAY };
+        let longest = usual.max(self.last_start.elapsed() * Self::MAX_SLEEP_FACTOR);
+        let delay = (self.since.elapsed() / Self::AGE_PER_DELAY).clamp(Self::MIN_DELAY, longest);
         self.last_start = Instant::now() + delay;
         delay
     }

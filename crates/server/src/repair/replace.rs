@@ -9,7 +9,10 @@
 //! | the member prepares `member.rejoin` | the same |
 //! | `member` becomes `member.damaged`, and `member.rejoin` `member` | [`finish_replacement`] |
 
-use super::{Attempts, StartupRepair, initial_member, is_damaged, survey};
+use super::machine::Obstacle;
+use super::startup::{NOT_JOINED, has_not_joined};
+use super::survey::Survey;
+use super::{Attempts, StartupRepair, initial_member, is_damaged, peers};
 use crate::Server;
 use crate::requests::principal::Principal;
 use rand::Rng;
@@ -114,12 +117,13 @@ impl StartupRepair<'_> {
         &self,
         request: pb::ReplaceRequest,
     ) -> Result<pb::ReplaceResponse, StorageError> {
-        let mut attempts = Attempts::new();
+        let mut attempts = Attempts::default();
         let timeout = Some(self.config.request_timeout() * 3);
         let send = |mut client: Client, request| async move { client.replace(request).await };
         loop {
             let peers = self.find_peers().await;
-            let mut reason = "no leader responds".to_owned();
+            let mut reason = "no leader responds. Start the other members".to_owned();
+            let mut refusals = 0;
             for peer in &peers {
                 let class = TrafficClass::Forward;
                 match self.links.call(*peer, class, timeout, request.clone(), send).await {
@@ -127,6 +131,7 @@ impl StartupRepair<'_> {
                         (self.waiting)(None);
                         return Ok(response);
                     }
+                    Err(CallError::Failed(status)) if has_not_joined(&status) => refusals += 1,
                     Err(CallError::Failed(status)) if status.code() == Code::Unimplemented => {
                         reason = "the leader may run an older release".into();
                     }
@@ -139,11 +144,14 @@ impl StartupRepair<'_> {
             if self.is_removed(&peers) {
                 return Err(failed(&self.directory, "an operator has removed this member"));
             }
+            if refusals * 2 > peers.len() && attempts.has_waited() {
+                return Err(failed(&self.directory, NOT_JOINED));
+            }
             if self.record.must_rejoin && self.record.replacement.is_none() {
                 reason += ". If the log is intact, `rusd rejoin --cancel` keeps the ID";
             }
             (self.waiting)(Some(format!("waiting to rejoin under a new ID: {reason}")));
-            tokio::time::sleep(attempts.next_delay()).await;
+            tokio::time::sleep(attempts.next_delay(Obstacle::Failure)).await;
         }
     }
 }
@@ -166,12 +174,19 @@ pub(crate) async fn serve_replace(
     }
     let refused = |error| Status::failed_precondition(Status::from(error).message());
     if !server.state.is_removed(old) {
-        let survey = survey(server).await;
-        if survey.responds(old) {
+        let survey = Survey::take(
+            server.consensus.links(),
+            &peers(&server.state, server.identity.member_id),
+            0,
+        )
+        .await;
+        if survey.response(old).is_some() {
             return Err(Status::failed_precondition("that member is still running"));
         }
-        let is_healthy =
-            |id| survey.is_healthy(id) || (id == server.identity.member_id && !is_damaged(server));
+        let is_healthy = |id| {
+            survey.response(id).is_some_and(|it| !it.is_damaged)
+                || (id == server.identity.member_id && !is_damaged(server))
+        };
         let members = server.state.members();
         if !(Voters { members: &members, connected: &is_healthy, linked: &is_healthy })
             .may_replace(old)

@@ -1,22 +1,27 @@
 //! Repairs a store that does not open. Raft has not started, so the member neither votes nor
 //! responds to its peers meanwhile.
 
-use super::heal::correct_segment;
+use super::machine::{Action, Event, Facts, Obstacle, State, Task, step};
 use super::survey::Survey;
-use super::{Attempts, Obstacle, permit};
+use super::{Attempts, TaskError, correct_segment, describe, veto};
 use futures::future::BoxFuture;
 use rusd_config::{Config, RepairMode};
 use rusd_identity::bootstrap::{member_dir, recorded_wal_dir, was_forced};
 use rusd_identity::repair_record::{RepairRecord, Trust};
 use rusd_identity::{InitialMember, StoredIdentity, remote};
 use rusd_network::membership::{MemberBinding, Standing, Verdict};
-use rusd_network::{Caller, MembershipView, PeerLinks, fetch_state};
+use rusd_network::{Caller, MembershipView, PeerLinks, fetch_state, pb};
 use rusd_storage::StorageError;
 use rusd_storage::cluster::Origin;
 use rusd_storage::raft::{LogOnlyStore, Options, run_blocking};
 use rusd_transport::Dialer;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::time::Duration;
+
+/// After this long without success the store is opened again, as a restart would do. The error may
+/// have been transient.
+const REOPEN_INTERVAL: Duration = Duration::from_secs(30);
 
 /// The identity of a member without a state. Its peers know it by its data dir id.
 struct Stateless(Caller);
@@ -105,7 +110,7 @@ impl<'a> StartupRepair<'a> {
         options: Options,
     ) -> BoxFuture<'a, Result<StoredIdentity, StorageError>> {
         Box::pin(async move {
-            if let Some(segment) = error.damaged_segment().filter(|_| self.is_permitted()) {
+            if let Some(segment) = error.damaged_segment() {
                 match self.repair_state(&error, segment, &options).await {
                     Ok(true) => return Ok(self.stored.clone()),
                     Ok(false) => return Err(error),
@@ -130,11 +135,15 @@ impl<'a> StartupRepair<'a> {
     }
 
     fn is_permitted(&self) -> bool {
-        let permitted = permit(self.config.repair_mode(), &self.record, &self.directory);
-        if let Err(obstacle @ Obstacle::Exhausted(_)) = &permitted {
-            tracing::error!(%obstacle, "the store is not repaired");
+        let veto = veto(self.config, &self.record);
+        if veto == Some(Obstacle::Exhausted) {
+            self.give_up(&describe(Obstacle::Exhausted, None, &self.directory));
         }
-        permitted.is_ok()
+        !matches!(veto, Some(Obstacle::Off | Obstacle::Exhausted))
+    }
+
+    fn give_up(&self, obstacle: &str) {
+        tracing::error!(obstacle, "the store is not repaired");
     }
 
     /// A journal on a disk of its own may just not be mounted.
@@ -183,77 +192,137 @@ impl<'a> StartupRepair<'a> {
         peers.iter().filter(has_removed).count() * 2 > peers.len()
     }
 
-    /// Returns whether there is a new state to open.
+    /// Returns whether the store should be opened again.
     async fn repair_state(
         &mut self,
         error: &StorageError,
         segment: &Path,
         options: &Options,
     ) -> Result<bool, StorageError> {
-        if self.is_lone() {
-            let _alone = rusd_storage::engine::lock(&self.directory)?;
-            let is_corrected = self.correct(segment).await?;
-            if !is_corrected {
-                tracing::warn!("{}", Obstacle::NoDonor);
-            }
-            return Ok(is_corrected);
-        }
         tracing::error!(error = error.fault(), "a read of the state has failed");
-        let store = run_blocking(|| LogOnlyStore::open(&self.directory, options))?;
-        let mut attempts = Attempts::new();
-        let mut may_correct = true;
-        let is_repaired = loop {
-            let peers = self.find_peers().await;
-            let Err(obstacle) = self.fetch(&store, &peers, attempts.has_waited(), options).await
-            else {
-                break true;
-            };
-            if self.is_removed(&peers) || store.engine.failure().borrow().is_some() {
-                break false;
-            }
-            if attempts.has_waited()
-                && std::mem::take(&mut may_correct)
-                && self.correct(segment).await?
-            {
-                break true;
-            }
-            (self.waiting)(Some(format!("the state is not repaired yet: {obstacle}")));
-            tokio::time::sleep(attempts.next_delay()).await;
-        };
+        // Either of the two keeps other processes out. A member alone has no use for its log here.
+        let is_lone = self.is_lone();
+        let _alone = is_lone.then(|| rusd_storage::engine::lock(&self.directory)).transpose()?;
+        let open = || run_blocking(|| LogOnlyStore::open(&self.directory, options));
+        let store = (!is_lone).then(open).transpose()?;
+        let reopens = self.drive(store.as_ref(), segment, options).await;
         (self.waiting)(None);
-        run_blocking(|| store.engine.close()).map(|()| is_repaired)
+        store.map_or(Ok(()), |store| run_blocking(|| store.engine.close())).and(reopens)
     }
 
-    async fn correct(&mut self, segment: &Path) -> Result<bool, StorageError> {
-        if !correct_segment(segment.into()).await {
-            return Ok(false);
-        }
-        self.record.begin_repair();
-        self.record.save(&self.directory).map(|()| true)
-    }
-
-    async fn fetch(
+    /// Runs the state machine until the files have changed, or it is time to try them again.
+    async fn drive(
         &mut self,
-        store: &LogOnlyStore,
-        peers: &[u64],
-        has_waited: bool,
+        store: Option<&LogOnlyStore>,
+        segment: &Path,
         options: &Options,
-    ) -> Result<(), Obstacle> {
-        if self.record.is_cooling_down() {
-            return Err(Obstacle::Cooldown);
+    ) -> Result<bool, StorageError> {
+        let mut state = State::new(self.record.trust.unwrap_or(Trust::Trusted));
+        let mut attempts = Attempts::default();
+        let mut event = Event::Observed;
+        let (mut peers, mut received, mut failure) = (Vec::new(), None, None);
+        loop {
+            let is_replaced = matches!(
+                (state.task, &event),
+                (Some(Task::Install | Task::Correct(_)), Event::Done)
+            );
+            let facts = Facts {
+                is_unreadable: true,
+                is_lone: store.is_none(),
+                has_waited: attempts.has_waited(),
+                veto: veto(self.config, &self.record),
+                ..Facts::default()
+            };
+            let (next, actions) = step(state, facts, event);
+            state = next;
+            for action in actions {
+                if let Action::Record { trust, is_repair } = action {
+                    self.record.set_trust(trust, is_repair);
+                    self.record.save(&self.directory)?;
+                }
+            }
+            if is_replaced {
+                return Ok(true);
+            }
+            let ended: Result<Event, TaskError> =
+                match (state.task.expect("it is unreadable"), store) {
+                    (Task::Recheck, _) if attempts.since.elapsed() > REOPEN_INTERVAL => {
+                        return Ok(true);
+                    }
+                    (Task::Recheck, _) => Ok(Event::Failed),
+                    (Task::Survey, None) => Ok(Event::Surveyed(Vec::new())),
+                    (Task::Survey, Some(store)) => {
+                        peers = self.find_peers().await;
+                        let survey = Survey::take(&self.links, &peers, store.floor_index()).await;
+                        let question =
+                            pb::HashQuestion { revision: survey.revision(), ..Default::default() };
+                        Ok(Event::Surveyed(survey.hash(&self.links, question).await))
+                    }
+                    (Task::Download(donor), Some(store)) => {
+                        tracing::info!(
+                            peer = format!("{donor:x}"),
+                            "fetching the state from a peer"
+                        );
+                        (self.waiting)(None);
+                        let progress = &options.engine.progress;
+                        let fetched = fetch_state(
+                            &self.links,
+                            donor,
+                            store.floor_index(),
+                            &store.engine,
+                            progress,
+                        )
+                        .await;
+                        fetched
+                            .map(|it| received.replace(it))
+                            .map(|_| Event::Done)
+                            .map_err(Into::into)
+                    }
+                    (Task::Install, Some(store)) => {
+                        let installed =
+                            store.install(received.take().expect("it was fetched")).await;
+                        installed.map(|()| Event::Done).map_err(Into::into)
+                    }
+                    (Task::Correct(_), _) => Ok(correct_segment(Some(segment)).await),
+                    (Task::Wait(obstacle), _) => {
+                        let is_refused =
+                            matches!(&failure, Some(TaskError::Peer(it)) if has_not_joined(it));
+                        let is_final = store
+                            .is_none_or(|it| it.engine.failure().borrow().is_some())
+                            || self.is_removed(&peers)
+                            || matches!(obstacle, Obstacle::Off | Obstacle::Exhausted)
+                            || (attempts.has_waited()
+                                && (is_refused || obstacle == Obstacle::DivergedAndDamaged));
+                        let text = if is_refused {
+                            NOT_JOINED.into()
+                        } else {
+                            describe(obstacle, failure.take(), &self.directory)
+                        };
+                        if is_final {
+                            self.give_up(&text);
+                            return Ok(false);
+                        }
+                        failure = None;
+                        (self.waiting)(Some(format!("the state is not repaired yet: {text}")));
+                        tokio::time::sleep(attempts.next_delay(obstacle)).await;
+                        Ok(Event::Done)
+                    }
+                    (task, _) => unreachable!("{task:?} needs an open store, or peers"),
+                };
+            event = ended.unwrap_or_else(|error| {
+                failure = Some(error);
+                Event::Failed
+            });
         }
-        let survey = Survey::take(&self.links, peers).await;
-        let donor = survey.donor(has_waited || survey.is_complete()).await?;
-        tracing::info!(peer = format!("{donor:x}"), "fetching the state from a peer");
-        (self.waiting)(None);
-        let progress = &options.engine.progress;
-        let received =
-            fetch_state(&self.links, donor, store.floor_index(), &store.engine, progress).await?;
-        self.record.begin_repair();
-        self.record.is_unconfirmed_copy = survey.lacks_witnesses();
-        // The old state cannot be opened, so its divergence is of no more interest.
-        self.record.trust = Some(Trust::Unverified);
-        self.record.save(&self.directory)?;
-        Ok(store.install(received).await?)
     }
 }
+
+/// The peers give their state only to a data dir that they know, and cannot learn of this one. A
+/// peer that lags refuses too, so the refusal is final only after some time.
+pub(super) fn has_not_joined(status: &tonic::Status) -> bool {
+    status.code() == tonic::Code::PermissionDenied
+}
+
+pub(super) const NOT_JOINED: &str = "this data dir has never joined the cluster, so its peers \
+    cannot repair it. If they serve, move it aside, and restore the backup here again, or \
+    replace this member (rusd replace NAME)";

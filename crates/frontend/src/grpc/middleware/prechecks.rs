@@ -4,6 +4,7 @@
 use crate::metrics::{CallKind, Method, Metrics};
 use http::Request;
 use parking_lot::Mutex;
+use rusd_server::repair::Condition;
 use rusd_server::{Error, Server, verdict};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -58,7 +59,8 @@ impl Prechecks {
     ) -> Result<Option<CancellationToken>, Status> {
         let consensus = &self.server.consensus;
         let path = request.uri().path();
-        if !self.server.repair.condition().is_serving() && !serves_while_damaged(path) {
+        let condition = self.server.repair.condition();
+        if !condition.is_serving() && !serves_out_of_service(request, condition) {
             return Err(Error::Damaged.into());
         }
         // Clients do not resume a watch that ends with "no leader", so watches end by themselves.
@@ -113,10 +115,23 @@ fn is_diagnostic(path: &str) -> bool {
 }
 
 /// The methods that show a damaged member's condition. A login is a write, which it may not apply.
-pub(super) fn serves_while_damaged(path: &str) -> bool {
+fn serves_while_damaged(path: &str) -> bool {
     (is_diagnostic(path) && path != "/etcdserverpb.Auth/Authenticate")
         || path == "/etcdserverpb.Maintenance/MoveLeader"
         || path.starts_with("/grpc.health.")
+        || path.starts_with("/rusd.repair.")
+}
+
+/// Also what `rusd compare` needs: a login while the member still applies entries, and reads whose
+/// caller knows that they may be wrong.
+pub(super) fn serves_out_of_service<B>(request: &Request<B>, condition: Condition) -> bool {
+    match request.uri().path() {
+        "/etcdserverpb.KV/Range" => request.headers().contains_key("rusd-unchecked"),
+        "/etcdserverpb.Auth/Authenticate" => {
+            matches!(condition, Condition::Diverged | Condition::Verifying)
+        }
+        path => serves_while_damaged(path),
+    }
 }
 
 /// What else a canary serves, unlike other learners. A txn that writes fails when it is proposed.
@@ -146,7 +161,10 @@ fn serves_as_learner(path: &str) -> bool {
             | "/etcdserverpb.Maintenance/Status"
             | "/etcdserverpb.Maintenance/Snapshot"
     );
-    is_etcds || path.starts_with("/rusd.inspect.") || path == "/rusd.limits.Limits/List"
+    is_etcds
+        || path.starts_with("/rusd.inspect.")
+        || path.starts_with("/rusd.repair.")
+        || path == "/rusd.limits.Limits/List"
 }
 
 /// Cancels the streams that require a leader after three election timeouts without one, and the

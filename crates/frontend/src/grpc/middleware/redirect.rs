@@ -13,7 +13,7 @@
 //! Health checks, metrics and the calls that show the member's condition are served as usual.
 
 use super::future::ResponseFuture;
-use super::prechecks::serves_while_damaged;
+use super::prechecks::serves_out_of_service;
 use super::{Middleware, RequestBody, ResponseBody};
 use crate::grpc::transport::{self, ContentType};
 use crate::metrics::CallKind;
@@ -45,7 +45,7 @@ impl Middleware {
         self.is_out_of_service()
             && request.version() == Version::HTTP_2
             && matches!(transport::content_type(request.headers()), ContentType::Grpc)
-            && !serves_while_damaged(request.uri().path())
+            && !serves_out_of_service(request, self.server.repair.condition())
     }
 
     /// Responds to a request that [`Self::turns_away`].

@@ -98,6 +98,7 @@ const PATHS: &[(&str, &[(&str, &str)])] = &[
             ("Search", "rusd/search"),
         ],
     ),
+    ("rusd.repair.Repair", &[("AcceptMajority", "rusd/repair/accept-majority")]),
     (
         "rusd.limits.Limits",
         &[
