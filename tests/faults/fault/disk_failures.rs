@@ -3,10 +3,11 @@
 
 use crate::fault::world::{Spec, World, with_world};
 use crate::trial::{Load, Trial};
-use rusd_testkit::client::http_request;
-use rusd_testkit::eventually;
+use rusd::pb::etcdserverpb as pb;
+use rusd_testkit::client::{channel, http_request};
 use rusd_testkit::shim::Shim;
 use rusd_testkit::values::incompressible;
+use rusd_testkit::{TEST_TIMEOUT, eventually};
 use std::cell::Cell;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -187,6 +188,34 @@ fn a_leader_whose_disk_hangs_transfers_leadership() {
         world.wait_writes(next).await;
         world.shims[leader].heal();
         world.wait_writes(leader).await;
+    });
+}
+
+/// Its client's writes move to other members, so a watch that stayed would miss them silently.
+#[test]
+fn a_watch_leaves_a_member_whose_disk_hangs() {
+    with_world(Spec::new(3, 9).shim(), |world| async move {
+        if world.shims.is_empty() {
+            return;
+        }
+        let leader = world.wait_leader().await;
+        let follower = (leader + 1) % 3;
+        world.wait_writes(follower).await;
+        let create = pb::WatchCreateRequest { key: "idle".into(), ..Default::default() };
+        let request_union = Some(pb::watch_request::RequestUnion::CreateRequest(create));
+        let channel = channel(&world.cluster.members[follower].client_url(), TEST_TIMEOUT);
+        let requests = futures::stream::iter([pb::WatchRequest { request_union }]);
+        let opened = pb::watch_client::WatchClient::new(channel).watch(requests).await;
+        let mut responses = opened.expect("a watch").into_inner();
+        responses.message().await.expect("it is created");
+
+        world.shims[follower].stall();
+        world.wait_writes(leader).await;
+        let end = tokio::time::timeout(TEST_TIMEOUT, responses.message()).await;
+        let status = end.expect("it is not silent").expect_err("it ends");
+        assert_eq!(status.code(), tonic::Code::Unavailable, "{status:?}");
+        world.shims[follower].heal();
+        world.wait_writes(follower).await;
     });
 }
 

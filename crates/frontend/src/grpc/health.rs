@@ -47,16 +47,23 @@ impl Drop for NotServingGuard<'_> {
 }
 
 impl Api {
-    /// Reports NOT_SERVING and ends all watches while the member is out of service.
+    /// Reports NOT_SERVING and ends all watches while the member is out of service. With a disk
+    /// that hangs it applies nothing, so its watches would be silent while the others serve.
     pub async fn follow_condition(self) {
         let mut condition = self.server.repair.watch();
-        while condition.wait_for(|now| !now.is_serving()).await.is_ok() {
-            let _not_serving = self.serving_state.stop_serving();
-            while !condition.borrow_and_update().is_serving() {
+        let mut not_serving = None;
+        loop {
+            let is_serving = condition.borrow_and_update().is_serving();
+            if is_serving && !self.server.consensus.has_hanging_disk() {
+                not_serving = None;
+            } else {
+                not_serving.get_or_insert_with(|| self.serving_state.stop_serving());
                 // Again and again, for a stream that was admitted just before.
                 self.hub.reset();
-                let _ =
-                    tokio::time::timeout(rusd_network::tick::INTERVAL, condition.changed()).await;
+            }
+            tokio::select! {
+                _ = condition.changed() => {}
+                () = rusd_network::tick::next() => {}
             }
         }
     }

@@ -73,7 +73,11 @@ impl pb::watch_server::Watch for Api {
                 Err(status) => Some((Err(status), None)),
             }
         });
-        let end = futures::stream::once(async { Err(damage) });
+        let server = self.server.clone();
+        let end = futures::stream::once(async move {
+            let hangs = Status::unavailable("etcdserver: this member's disk does not respond");
+            Err(if server.consensus.has_hanging_disk() { hangs } else { damage })
+        });
         Ok(tonic::Response::new(Box::pin(responses.take_until(failed).chain(end).fuse())))
     }
 }
