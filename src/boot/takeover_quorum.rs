@@ -122,7 +122,7 @@ async fn runs_rusd(
     for url in &member.peer_urls {
         let bound = tokio::time::timeout(REQUEST_TIMEOUT, remote::bound_members(dialer, url)).await;
         let Ok(Ok(bound)) = bound else { continue };
-        if bound.contains(&stored.member_id) {
+        if bound.is_some_and(|ids| ids.contains(&stored.member_id)) {
             let error =
                 CheckError::GivenUp { rusd: member.name.clone(), etcd: "this member".into() };
             progress

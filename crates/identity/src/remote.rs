@@ -192,14 +192,21 @@ pub async fn members(dialer: &Dialer, url: &str) -> Result<RemoteCluster, PeerHt
 }
 
 /// The members that the rusd at this URL knows by a data dir of rusd's. It rejects them with any
-/// other data dir, including one that is converted from etcd's again.
+/// other data dir, including one that is converted from etcd's again. It is `None` for a running
+/// member of release 0.3.0, which does not tell.
 ///
 /// # Errors
 /// The peer gives no valid response.
-pub async fn bound_members(dialer: &Dialer, url: &str) -> Result<Vec<u64>, PeerHttpError> {
+pub async fn bound_members(dialer: &Dialer, url: &str) -> Result<Option<Vec<u64>>, PeerHttpError> {
     let response = get(dialer, url, "/members").await?;
     let ids = response.headers().get(BOUND_HEADER).and_then(|value| value.to_str().ok());
-    Ok(ids.unwrap_or_default().split(',').flat_map(|id| u64::from_str_radix(id, 16)).collect())
+    // A takeover that waits for its quorum sends neither header, and knows nobody yet.
+    if ids.is_none() && response.headers().contains_key(TIMING_HEADER) {
+        return Ok(None);
+    }
+    Ok(Some(
+        ids.unwrap_or_default().split(',').flat_map(|id| u64::from_str_radix(id, 16)).collect(),
+    ))
 }
 
 async fn version(dialer: &Dialer, url: &str) -> Result<String, PeerHttpError> {

@@ -73,7 +73,9 @@ pub async fn check(
         let bound = bound
             .map_err(|error| unseen(member, &error))?
             .map_err(|error| unseen(member, &error))?;
-        if let Some(returned) = needed.clone().find(|etcd| bound.contains(&etcd.id)) {
+        // A member that runs has had a quorum. If that is gone, some have returned to etcd.
+        let is_bound = |id: u64| bound.as_ref().map_or(!has_rusd_quorum, |ids| ids.contains(&id));
+        if let Some(returned) = needed.clone().find(|etcd| is_bound(etcd.id)) {
             return Err(CheckError::GivenUp { rusd: label(member), etcd: label(returned) });
         }
     }

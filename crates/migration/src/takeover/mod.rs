@@ -304,6 +304,9 @@ impl TakeOver {
             tracing::info!(path = %new.display(), "removing the leftovers of an interrupted restore; the member is unchanged");
             return discard(&new);
         }
+        if let Some(aside) = aside(&self.data_dir).last() {
+            move_aside::finish_move(&member, &aside)?;
+        }
         if member.is_dir() {
             // Before the first rename the staged data is disposable. After it, only an etcd started
             // by mistake creates this directory.

@@ -26,9 +26,35 @@ fn move_by_links(member: &Path, aside: &Path) -> Result<(), TakeOverError> {
     let partial = aside.with_file_name("member.etcd.partial");
     // An earlier attempt may have left it. If it stays, creating it fails.
     let _ = fs::remove_dir_all(&partial);
-    link_tree(member, &partial).map_err(failed("copy", member))?;
+    // On a full disk it would take the space that etcd needs to start again.
+    let clean_up = |_: &io::Error| drop(fs::remove_dir_all(&partial));
+    link_tree(member, &partial).inspect_err(clean_up).map_err(failed("copy", member))?;
     rename(&partial, aside)?;
     fs::remove_dir_all(member).map_err(failed("remove", member))
+}
+
+/// Completes a move that was interrupted while it removed the original. Only links to the files in
+/// `aside` are left of that, so nothing is lost.
+pub(super) fn finish_move(member: &Path, aside: &Path) -> Result<(), TakeOverError> {
+    if has_only_links(member, aside).unwrap_or(false) {
+        fs::remove_dir_all(member).map_err(failed("remove", member))?;
+    }
+    Ok(())
+}
+
+fn has_only_links(path: &Path, other: &Path) -> io::Result<bool> {
+    let [own, theirs] = [fs::symlink_metadata(path)?, fs::symlink_metadata(other)?];
+    if !own.is_dir() {
+        return Ok((own.dev(), own.ino()) == (theirs.dev(), theirs.ino()));
+    }
+    for entry in fs::read_dir(path)? {
+        let entry = entry?;
+        if !has_only_links(&entry.path(), &other.join(entry.file_name()))? {
+            return Ok(false);
+        }
+    }
+    // The same directory under two names, as after a bind mount, is no copy.
+    Ok(own.ino() != theirs.ino())
 }
 
 fn link_tree(from: &Path, to: &Path) -> io::Result<()> {
@@ -64,4 +90,18 @@ fn all_files_move_despite_an_earlier_attempt() {
     assert_eq!(fs::read_to_string(path("member.etcd/snap/db")).expect("it is there"), "keys");
     assert!(path("member.etcd/wal").is_dir());
     assert_eq!(fs::read_dir(root.path()).expect("it lists").count(), 1);
+}
+
+#[test]
+fn only_the_rest_of_an_interrupted_move_is_removed() {
+    let root = tempfile::tempdir().expect("a directory");
+    let [member, aside] = ["member", "member.etcd"].map(|name| root.path().join(name));
+    fs::create_dir_all(member.join("snap")).expect("a directory");
+    fs::write(member.join("snap/db"), "keys").expect("written");
+    link_tree(&member, &aside).expect("it is linked");
+    fs::write(member.join("snap/new"), "of an etcd that was started by mistake").expect("written");
+    finish_move(&member, &aside).expect("it is readable");
+    fs::remove_file(member.join("snap/new")).expect("it has stayed");
+    finish_move(&member, &aside).expect("it is removed");
+    assert!(!member.exists() && aside.join("snap/db").exists());
 }
