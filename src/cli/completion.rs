@@ -97,7 +97,7 @@ mod tests {
             ("top --sort ", "size growth writes"),
             ("limit set --si", "--size"),
             ("status --write-out ", "simple json"),
-            ("comp", "completion"),
+            ("compl", "completion"),
             ("completion z", "zsh"),
         ];
         let Ok(mut bash) = Command::new("bash")

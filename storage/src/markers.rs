@@ -1,6 +1,6 @@
 //! The names of the small files by which a data directory remembers something across restarts.
-//! Their content belongs to the modules that use them. `docs/data-directory.md` says of each whether
-//! an operator may delete it.
+//! Their content belongs to the modules that use them. `docs/data-directory.md` says of each
+//! whether an operator may delete it.
 
 // These keep a member out of service.
 

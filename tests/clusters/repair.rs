@@ -247,7 +247,8 @@ async fn a_diverged_member_keeps_its_state_and_its_vote_until_a_person_decides()
         cluster.terminate(1).await;
         cluster.start(1);
         wait_for_condition(&cluster, 1, "diverged").await;
-        assert_damaged(&cluster.client(1).read("k0", true).await.expect_err("out of service"));
+        let refused = cluster.client(1).read("k0", true).await.expect_err("out of service");
+        assert!(refused.code() == Code::Unavailable && refused.message().contains("differs"));
         cluster.kill(2);
         retry("a write with its vote", || async { cluster.client(0).put("new", "v").await }).await;
         cluster.start(2);

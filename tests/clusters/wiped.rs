@@ -160,7 +160,7 @@ async fn a_damaged_member_gets_the_same_remedy() {
     let log = cluster.log(2);
     assert_eq!(status.code(), Some(1), "{log}");
     assert!(
-        log.contains("Replace this member (rusd replace NAME) and start it with an empty data dir"),
+        log.contains("replace this member (rusd replace NAME) and start it with an empty data dir"),
         "{log}"
     );
     wipe(&mut cluster, 2);

@@ -24,6 +24,7 @@ fn openraft_is_named_in_few_places() {
         "storage/src/raft/",
         "network/src/",
         "crates/canary/src/follower.rs",
+        "crates/logging/src/raft_targets.rs",
         "crates/server/src/consensus/",
         "crates/server/src/requests/propose.rs",
         "crates/server/src/requests/read.rs",

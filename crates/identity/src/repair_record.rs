@@ -26,7 +26,7 @@ pub enum Trust {
     Trusted,
     /// A comparison is due. The member serves, but proposes no deltas.
     Uncompared,
-    /// It was just repaired, and is compared before the member serves.
+    /// It was just repaired, or a peer has found it different. It is compared before it is served.
     Unverified,
     /// It differs from a majority's. Only a person's decision replaces it.
     Diverged,

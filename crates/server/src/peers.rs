@@ -189,6 +189,7 @@ impl LocalMember for PeerHandler {
                 self.server.config.election_timeout,
             ) || !self.server.repair.condition().is_serving(),
             is_damaged: repair::is_damaged(&self.server),
+            is_unconfirmed_copy: true,
             applied_index: Some(self.server.state.applied().map_or(0, |applied| applied.index)),
             revision: self.server.state.store().revision(),
             etcd_version: ETCD_VERSION.into(),
@@ -215,7 +216,7 @@ impl LocalMember for PeerHandler {
     }
 
     fn keeps_state(&self) -> bool {
-        self.server.repair.has_diverged()
+        self.server.repair.refuses_snapshots()
     }
 
     async fn compare_state(&self) -> bool {

@@ -448,6 +448,10 @@ pub struct PingResponse {
     pub is_damaged: bool,
     #[prost(int64, tag = "11")]
     pub revision: i64,
+    /// Release 0.3.0 replaces its readable state if a majority without this flag differs. So later
+    /// releases always set it.
+    #[prost(bool, tag = "12")]
+    pub is_unconfirmed_copy: bool,
     #[prost(uint64, optional, tag = "13")]
     pub applied_index: ::core::option::Option<u64>,
     #[prost(message, optional, tag = "20")]
@@ -476,6 +480,9 @@ pub struct DiskSpace {
     /// it is low, and no garbage is about to be reclaimed
     #[prost(bool, tag = "4")]
     pub stops_writes: bool,
+    /// this member finds too few voters with room
+    #[prost(bool, tag = "5")]
+    pub refuses_writes: bool,
     /// Only release 0.3.0 sets these two, for the replicated alarm that its leader raises.
     ///
     /// as `stops_writes`
@@ -504,6 +511,7 @@ pub struct ReadValueResponse {
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct CompareStateRequest {}
+/// If it is set, the member leaves service while it differs, and needs no CORRUPT alarm.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct CompareStateResponse {
     #[prost(bool, tag = "1")]

@@ -247,8 +247,8 @@ impl Job {
         matches!(self, Self::State(..) | Self::Replace(..) | Self::Rewrite(..) | Self::Seal)
     }
 
-    /// Whether the job only appends, or needs no acknowledgement. The journal suffices for such
-    /// jobs.
+    /// Whether the journal suffices for the job: it adds entries or a vote, or changes state
+    /// frames, which need no acknowledgement.
     pub fn is_append_only(&self) -> bool {
         self.can_wait() || matches!(self, Self::Vote(..))
     }

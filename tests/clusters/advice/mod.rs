@@ -182,7 +182,10 @@ async fn the_only_member_that_is_damaged_is_restored() {
     cluster.kill(0);
     fs::write(cluster.members[0].data_dir.join("member/identity.json"), "{}").expect("it writes");
     let logged = log_of_failed_start(&mut cluster, 0).await;
-    assert!(logged.contains("restore from a backup if there is no quorum without it"), "{logged}");
+    assert!(
+        logged.contains("keep it, and run `rusd salvage` or restore from a backup"),
+        "{logged}"
+    );
     restore(&mut cluster, &backup);
     cluster.start(0);
     cluster.wait_ready(0).await;

@@ -3,8 +3,7 @@
 use crate::store_faults::store::{Store, alter};
 
 /// The advice that a damaged member must give.
-const ADVICE: &str = "Replace this member (rusd replace NAME) and start it with an empty data dir, or restore \
-     from a backup";
+const ADVICE: &str = "replace this member (rusd replace NAME) and start it with an empty data dir";
 const OLDER: &str = "Start it with the version of rusd that wrote it";
 
 /// Changes the format number in the identity file. Its checksum doesn't cover that number.

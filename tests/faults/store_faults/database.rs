@@ -2,8 +2,7 @@
 
 use crate::store_faults::store::{Store, alter, differences, refusal, tree};
 
-const ADVICE: &str = "Replace this member (rusd replace NAME) and start it with an empty data dir, or restore \
-     from a backup";
+const ADVICE: &str = "replace this member (rusd replace NAME) and start it with an empty data dir";
 
 /// With this damage the member must either refuse to start, twice, or have all its data, because
 /// the changed bytes may not be part of the data.

@@ -413,9 +413,9 @@ pub const RUSD_ONLY: &[Flag] = &[
         File,
         "",
         Implemented,
-        "Append a JSON line to this file for each administrative request, login, denial and \
-         snapshot. It names the user, certificate and address, and never a value or a secret. \
-         The names stdout and stderr stand for those streams.",
+        "Append a JSON line to this file, or to stdout or stderr, for each administrative request, \
+         login, denial and snapshot. It names the user, certificate and address, and never a value \
+         or a secret.",
     ),
     flag(
         "rusd-audit-writes",

@@ -333,7 +333,7 @@ async fn differs(server: &Server, is_wanted: &impl Fn() -> bool) -> bool {
 }
 
 /// The startup check. Fails if more peers have a different hash than have the same one, unless
-/// repair is on: the member then serves once it is repaired.
+/// repair is on: the member then stays out of service for as long as it differs.
 pub async fn initial_check_passes(server: &Server) -> bool {
     let revision = server.state.store().revision();
     let hash_request = pb::HashQuestion { revision, ..Default::default() };

@@ -197,7 +197,7 @@ impl Waiters {
 impl ResultSink for Waiters {
     fn applied(&self, origin: u64, sequence: u64, position: LogPosition, result: ApplyResult) {
         if origin == self.origin && sequence != 0 {
-            // A retry keeps its number, and is sent only if the first attempt is lost for good.
+            // A refused proposal is sent again under its number, so a wrong refusal shows here.
             let slot = &self.recent[sequence as usize % RECENT_PROPOSALS];
             let earlier = slot.swap(sequence, Ordering::Relaxed);
             assert_ne!(earlier, sequence, "a proposal is applied again, at {position:?}");

@@ -1,12 +1,14 @@
 //! Runs the state machine on a running member: observes the facts, and performs the actions.
 
-use super::machine::{Action, Decision, Event, Facts, Obstacle, State, Task, step};
+use super::machine::{Action, Decision, Event, Facts, State, Task, step};
+use super::obstacle::Obstacle;
 use super::survey::Survey;
 use super::{Attempts, PAUSE_TIMEOUT, PEER_TIMEOUT, Repair, Request, TaskError};
 use super::{between_entries, blocking, correct_segment, peers, tell_to_compare, veto};
 use crate::consensus::Consensus;
 use crate::kv_hash::local_hash;
 use futures::future::{BoxFuture, pending};
+use futures::stream::{FuturesUnordered, StreamExt};
 use parking_lot::Mutex;
 use rusd_backup::backup_dir::BackupDir;
 use rusd_config::Config;
@@ -16,6 +18,7 @@ use rusd_storage::engine::Engine;
 use rusd_storage::transfer::Received;
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Instant;
 use tokio::sync::oneshot;
 
@@ -54,6 +57,7 @@ impl Driver<'_> {
         let mut members = self.state.members_changed();
         let mut state = State::new(self.repair.record.borrow().trust.unwrap_or(Trust::Trusted));
         let mut task: BoxFuture<'_, Event> = Box::pin(pending());
+        let mut messages = FuturesUnordered::new();
         let mut paused_since = None;
         let mut event = Event::Observed;
         // Dropping it tells a caller that its suspicion has taken effect.
@@ -69,6 +73,7 @@ impl Driver<'_> {
             state = next;
             // Clients must leave before anything slow happens, such as saving the record.
             allow_deltas(state.task.is_none());
+            self.repair.refuses_snapshots.store(state.refuses_snapshots(), Ordering::SeqCst);
             self.repair.condition.send_if_modified(|it| {
                 std::mem::replace(it, state.condition()) != state.condition()
             });
@@ -83,8 +88,7 @@ impl Driver<'_> {
                         shared.floor = self.state.applied().map_or(0, |applied| applied.index);
                     }
                     Action::Suspect(peer) => {
-                        let links = self.consensus.links().clone();
-                        tokio::spawn(async move { tell_to_compare(&links, peer).await });
+                        messages.push(tell_to_compare(self.consensus.links(), peer));
                     }
                     Action::Start(None) => task = Box::pin(pending()),
                     Action::Start(Some(next)) => task = Box::pin(self.perform(next, state.trust)),
@@ -107,6 +111,7 @@ impl Driver<'_> {
                         Event::Accepted
                     }
                 },
+                Some(_) = messages.next() => Event::Observed,
                 _ = damage.changed() => Event::Observed,
                 _ = pause.changed() => Event::Observed,
                 _ = members.changed() => Event::Observed,
@@ -194,7 +199,12 @@ impl Driver<'_> {
                 return Ok(correct_segment(path).await);
             }
             Task::Resume(_) => return Ok(self.resume().await),
-            Task::Compare => return Ok(self.compare(trust).await),
+            Task::Compare => {
+                return Ok(tokio::select! {
+                    compared = self.compare(trust) => compared,
+                    () = self.resume_until_stuck() => Event::Failed,
+                });
+            }
             Task::Wait(obstacle) => {
                 let delay = {
                     let Shared { attempts, failure, .. } = &mut *self.shared.lock();
@@ -225,6 +235,10 @@ impl Driver<'_> {
     }
 
     async fn compare(&self, trust: Trust) -> Event {
+        // Without a leader it cannot catch up, and its peers may only be out of its reach.
+        if self.consensus.status().leader == 0 {
+            return Event::Failed;
+        }
         let survey = self.survey().await;
         let has_waited = self.shared.lock().attempts.has_waited();
         // Hashing reads the whole store of every member, so it needs the prospect of a result.

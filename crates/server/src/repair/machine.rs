@@ -16,6 +16,7 @@
 //! from each other. So a readable state is replaced only on a person's word, and a copy is kept.
 
 use super::Condition;
+use super::obstacle::Obstacle;
 use super::survey::{Peer, Verdict, choose_donor, is_only_copy, judge};
 use crate::kv_hash::KvHash;
 use rusd_identity::repair_record::Trust;
@@ -36,47 +37,6 @@ pub(super) struct Facts {
     pub veto: Option<Obstacle>,
 }
 
-/// What a repair waits for. Each text says how the wait ends.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, thiserror::Error)]
-pub(super) enum Obstacle {
-    #[error("--rusd-repair is off. Turn it on, or replace this member")]
-    Off,
-    #[error("damage keeps recurring, so repair has stopped for up to a day. Replace the disk")]
-    Exhausted,
-    #[error("the last repair has not helped, so the next one is delayed by up to a minute")]
-    Cooldown,
-    #[error(
-        "no reachable member has an intact and current state. Start the missing members, and keep \
-         this data dir. If none can return, run `rusd salvage` on the data dirs"
-    )]
-    NoDonor,
-    #[error("too few members have responded yet")]
-    TooFewPeers,
-    #[error(
-        "the members' hashes differ, and none has a majority. Start the missing members, or run \
-         `rusd compare` and stop the one that is wrong"
-    )]
-    Dispute,
-    #[error(
-        "this member's data differs from the majority's. `rusd compare` shows how, and `rusd \
-         accept-majority` replaces it and keeps a copy"
-    )]
-    Diverged,
-    #[error(
-        "this member's data differs from the majority's, and is damaged too. `rusd rejoin` \
-         replaces the stopped member, and keeps its files"
-    )]
-    DivergedAndDamaged,
-    #[error(
-        "a write needs a value that only its proposer has. Start that member. If the others serve, \
-         run `rusd accept-majority`. If not, and the proposer is lost, --force-new-cluster \
-         continues without this write"
-    )]
-    NoValue,
-    #[error("the last attempt has failed, and is repeated")]
-    Failure,
-}
-
 /// Work that takes time. The driver reports its end with an [`Event`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(super) enum Task {
@@ -88,13 +48,14 @@ pub(super) enum Task {
     Survey,
     /// Fetches this peer's state, beside the own one.
     Download(u64),
-    /// Switches to the fetched state. This is the only task that destroys anything.
+    /// Switches to the fetched state. This deletes the own one.
     Install,
     /// Corrects flipped bits from their checksums. If that fails, the obstacle remains.
     Correct(Obstacle),
     /// Applies the backlog as far as possible. An obstacle remains afterwards.
     Resume(Option<Obstacle>),
-    /// Like `Survey`, and hashes the own state too.
+    /// Like `Survey`, and hashes the own state too. It resumes a paused apply by itself, because
+    /// unfit deltas would otherwise keep cancelling the comparison that they ask for.
     Compare,
     Wait(Obstacle),
 }
@@ -153,8 +114,8 @@ pub(super) struct State {
     pub decision: Decision,
     /// By the last survey, no peer has anything better.
     is_only_copy: bool,
-    /// The last comparison has found a difference. It counts when it is found again.
-    has_differed: bool,
+    /// A comparison of this state has found a difference. It counts when it is found again.
+    pub has_differed: bool,
 }
 
 /// Returns the state after an event, and what the driver must do.
@@ -166,25 +127,27 @@ pub(super) fn step(mut state: State, facts: Facts, event: Event) -> (State, Vec<
         state.restart_clock(&mut actions);
     }
     state.is_only_copy &= facts.is_unreadable;
-    let concerns = |it: Facts| (it.is_unreadable, it.is_paused, it.is_lone);
+    let is_comparing = state.task == Some(Task::Compare);
+    let concerns = |it: Facts| (it.is_unreadable, it.is_lone, it.is_paused && !is_comparing);
     let mut has_news = concerns(facts) != concerns(before) || state.task.is_none();
-    let next = match event {
-        Event::Observed => None,
+    match event {
+        Event::Observed => {}
         Event::Suspected { leaves_service } => {
             has_news |= state.suspect(leaves_service, &mut actions);
-            None
         }
         Event::Accepted => {
             state.decision = Decision::Accepted;
             has_news = true;
-            None
         }
-        ended => Some(state.finish(ended, &mut actions)),
-    };
+        ended => {
+            state.task = state.finish(ended, &mut actions).or_else(|| state.begin(&mut actions));
+            actions.push(Action::Start(state.task));
+            return (state, actions);
+        }
+    }
     // The other tasks change the store or are short, so news waits for their end.
-    let may_cancel = matches!(state.task, None | Some(Task::Wait(_) | Task::Compare));
-    if let Some(next) = next.or((has_news && may_cancel).then_some(None)) {
-        state.task = next.or_else(|| state.begin(&mut actions));
+    if has_news && matches!(state.task, None | Some(Task::Wait(_) | Task::Compare)) {
+        state.task = state.begin(&mut actions);
         actions.push(Action::Start(state.task));
     }
     (state, actions)
@@ -215,6 +178,12 @@ impl State {
             Trust::Unverified if !is_lone => Condition::Verifying,
             _ => Condition::Intact,
         }
+    }
+
+    /// Whether the leader's snapshots are refused, since they would overwrite the state. Once a
+    /// copy is kept, they are welcome: a member that lags cannot catch up without one.
+    pub fn refuses_snapshots(&self) -> bool {
+        self.trust == Trust::Diverged && self.decision != Decision::CopyKept
     }
 
     /// Chooses the most urgent task, or none.
@@ -256,6 +225,7 @@ impl State {
             }
             (Task::Install, Event::Done) => {
                 self.decision = Decision::None;
+                self.has_differed = false;
                 self.record(Trust::Unverified, actions);
                 self.restart_clock(actions);
                 None
@@ -294,7 +264,8 @@ impl State {
         let obstacle = match (choose_donor(peers, has_waited), veto) {
             _ if !self.may_replace() && !is_unreadable => return None,
             _ if !self.may_replace() => Obstacle::DivergedAndDamaged,
-            (_, Some(veto)) if self.decision == Decision::None && !self.is_only_copy => veto,
+            (Err(obstacle), Some(Obstacle::Cooldown)) if self.is_only_copy => obstacle,
+            (_, Some(veto)) if self.decision == Decision::None => veto,
             (Ok(donor), _) => return Some(Task::Download(donor)),
             (Err(obstacle), _) => obstacle,
         };
@@ -311,8 +282,10 @@ impl State {
         if !is_due || !self.facts.is_unreadable {
             return self.wait(obstacle);
         }
-        // Even after a crash in the middle, the result must be compared.
-        self.suspect(false, actions);
+        // Even after a crash in the middle, the result must be compared, if there is a peer.
+        if !self.facts.is_lone {
+            self.suspect(false, actions);
+        }
         Task::Correct(obstacle)
     }
 
@@ -328,9 +301,11 @@ impl State {
         actions: &mut Vec<Action>,
     ) -> Option<Task> {
         let verdict = judge(own, peers);
-        let has_differed = std::mem::replace(&mut self.has_differed, verdict == Verdict::Differs);
+        let has_differed = self.has_differed;
+        self.has_differed |= verdict == Verdict::Differs;
         match verdict {
             Verdict::Agrees(others) => {
+                self.has_differed = false;
                 actions.extend(others.into_iter().map(Action::Suspect));
                 self.record(Trust::Trusted, actions);
                 None
@@ -348,11 +323,13 @@ impl State {
             }
             Verdict::Disputed => self.after_verdict(Obstacle::Dispute),
             // It has read all of its state, and no peer contradicts it. So it may serve meanwhile.
-            Verdict::Unconfirmed if self.trust == Trust::Unverified && self.facts.has_waited => {
+            Verdict::Unconfirmed
+                if self.trust == Trust::Unverified && self.facts.has_waited && !has_differed =>
+            {
                 self.record(Trust::Uncompared, actions);
                 None
             }
-            Verdict::Unconfirmed => self.after_verdict(Obstacle::TooFewPeers),
+            Verdict::Unconfirmed | Verdict::Incomplete => self.after_verdict(Obstacle::TooFewPeers),
         }
     }
 

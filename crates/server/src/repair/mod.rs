@@ -14,6 +14,7 @@ mod driver;
 mod machine;
 #[cfg(test)]
 mod model;
+mod obstacle;
 mod replace;
 mod startup;
 mod survey;
@@ -28,7 +29,8 @@ use crate::Server;
 use crate::consensus::Consensus;
 use driver::Driver;
 use futures::future::BoxFuture;
-use machine::{Event, Obstacle};
+use machine::Event;
+use obstacle::Obstacle;
 use rusd_config::{Config, RepairMode};
 use rusd_identity::InitialMember;
 use rusd_identity::repair_record::{RepairRecord, Trust};
@@ -41,6 +43,7 @@ use rusd_storage::progress::{LogBackoff, ProgressTracker};
 use rusd_storage::raft::{StateMachine, run_blocking};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 use tokio::sync::{Mutex, mpsc, oneshot, watch};
 use tonic::Status;
@@ -122,6 +125,7 @@ pub struct Repair {
     /// Held while the record is written.
     saving: Mutex<()>,
     condition: watch::Sender<Condition>,
+    refuses_snapshots: AtomicBool,
     requests: mpsc::Sender<Request>,
     inbox: Mutex<mpsc::Receiver<Request>>,
     /// Whether the state had never been compared when this process started.
@@ -143,6 +147,7 @@ impl Repair {
             record: watch::Sender::new(record),
             saving: Mutex::default(),
             condition: watch::Sender::new(state.condition()),
+            refuses_snapshots: AtomicBool::new(state.refuses_snapshots()),
             requests,
             inbox: Mutex::new(inbox),
             first_new_index: engine.log_bounds().0.map_or(0, |(_, last)| last.index + 1),
@@ -163,6 +168,11 @@ impl Repair {
     /// The number of repairs in the last 24 hours.
     pub fn recent_repairs(&self) -> usize {
         self.record.borrow().recent_repairs()
+    }
+
+    /// See [`machine::State::refuses_snapshots`].
+    pub(crate) fn refuses_snapshots(&self) -> bool {
+        self.refuses_snapshots.load(Ordering::SeqCst)
     }
 
     /// Whether the state differs from the majority's. Nothing but a person may then replace it.

@@ -5,7 +5,8 @@
 //! value to another. The clusters begin with wrong, lagging, empty and stopped members.
 
 use super::Condition;
-use super::machine::{Action, Event, Facts, Obstacle, State, Task, step};
+use super::machine::{Action, Decision, Event, Facts, State, Task, step};
+use super::obstacle::Obstacle;
 use super::survey::Peer;
 use rusd_identity::repair_record::Trust;
 use stateright::{Checker, Model, Property};
@@ -143,7 +144,8 @@ impl Repairs {
             Task::Download(donor) => {
                 let donor = world.members[donor as usize];
                 world.members[at].downloaded = donor.can_donate().then_some(donor.value);
-                done_if(donor.can_donate())
+                // A state must not be ahead of the own log, which only a snapshot extends.
+                done_if(donor.can_donate() && !member.is_behind)
             }
             Task::Install => {
                 let value = world.members[at].downloaded.take().expect("it was fetched");
@@ -188,7 +190,7 @@ impl Repairs {
                 (at, Event::Suspected { leaves_service: true })
             }
             Move::Snapshot { from, to } => {
-                let refuses = members[to].saved_trust == Trust::Diverged
+                let refuses = members[to].machine?.refuses_snapshots()
                     && self.flaw != Some(Flaw::SnapshotReplacesDiverged);
                 let is_needed = members[to].is_behind && members[to].machine.is_some();
                 let sender = members[from];
@@ -258,6 +260,7 @@ impl Repairs {
             Some(it.value) == first
                 && it.downloaded.is_none_or(|value| Some(value) == first)
                 && it.saved_trust != Trust::Diverged
+                && it.machine.is_some_and(|machine| !machine.has_differed)
         });
         let is_well = |it: &Member| {
             it.condition().is_none_or(|now| now == Condition::Intact && !it.is_behind)
@@ -346,6 +349,17 @@ impl Model for Repairs {
             Property::always("the cluster serves again", |model: &Self, world| {
                 model.serves_again(world)
             }),
+            Property::always("an accepted majority takes effect", |model: &Self, world: &World| {
+                (0..3).all(|at| {
+                    let [own, one, other] =
+                        [0, 1, 2].map(|offset| world.members[(at + offset) % 3]);
+                    let is_due = own.machine.is_some_and(|it| it.decision == Decision::CopyKept)
+                        && [one, other].iter().all(|it| it.can_donate() && it.value == one.value)
+                        && own.downloaded.is_none_or(|value| value == one.value);
+                    !is_due
+                        || model.settle(world).members[at].condition() == Some(Condition::Intact)
+                })
+            }),
             Property::sometimes("an accepted state serves", |_, world: &World| {
                 let is_replaced = |it: &Member| it.kept.is_some_and(|kept| kept != it.value);
                 world
@@ -361,7 +375,7 @@ impl Model for Repairs {
 fn repair_loses_nothing_and_ends() {
     let faults = 2 + rusd_testkit::env_number("MODEL_EVENTS").unwrap_or(0) as u32;
     let checker = Repairs { flaw: None, faults }.checker().spawn_bfs().join();
-    println!("{} states with {faults} faults", checker.unique_state_count());
+    assert!(checker.unique_state_count() > 10_000, "{} states", checker.unique_state_count());
     checker.assert_properties();
 }
 

@@ -9,7 +9,7 @@
 //! | the member prepares `member.rejoin` | the same |
 //! | `member` becomes `member.damaged`, and `member.rejoin` `member` | [`finish_replacement`] |
 
-use super::machine::Obstacle;
+use super::obstacle::Obstacle;
 use super::startup::{NOT_JOINED, has_not_joined};
 use super::survey::Survey;
 use super::{Attempts, StartupRepair, initial_member, is_damaged, peers};

@@ -1,7 +1,8 @@
 //! Repairs a store that does not open. Raft has not started, so the member neither votes nor
 //! responds to its peers meanwhile.
 
-use super::machine::{Action, Event, Facts, Obstacle, State, Task, step};
+use super::machine::{Action, Event, Facts, State, Task, step};
+use super::obstacle::Obstacle;
 use super::survey::Survey;
 use super::{Attempts, TaskError, correct_segment, describe, veto};
 use futures::future::BoxFuture;
@@ -142,8 +143,9 @@ impl<'a> StartupRepair<'a> {
         !matches!(veto, Some(Obstacle::Off | Obstacle::Exhausted))
     }
 
+    /// The fatal error follows this line.
     fn give_up(&self, obstacle: &str) {
-        tracing::error!(obstacle, "the store is not repaired");
+        tracing::warn!(obstacle, "the store is not repaired");
     }
 
     /// A journal on a disk of its own may just not be mounted.
@@ -199,9 +201,11 @@ impl<'a> StartupRepair<'a> {
         segment: &Path,
         options: &Options,
     ) -> Result<bool, StorageError> {
-        tracing::error!(error = error.fault(), "a read of the state has failed");
-        // Either of the two keeps other processes out. A member alone has no use for its log here.
         let is_lone = self.is_lone();
+        if !is_lone {
+            tracing::error!(error = error.fault(), "a read of the state has failed");
+        }
+        // Either of the two keeps other processes out. A member alone has no use for its log here.
         let _alone = is_lone.then(|| rusd_storage::engine::lock(&self.directory)).transpose()?;
         let open = || run_blocking(|| LogOnlyStore::open(&self.directory, options));
         let store = (!is_lone).then(open).transpose()?;
@@ -237,7 +241,10 @@ impl<'a> StartupRepair<'a> {
             state = next;
             for action in actions {
                 if let Action::Record { trust, is_repair } = action {
-                    self.record.set_trust(trust, is_repair);
+                    // A forced start trusts its copy, but it may yet fail to open it.
+                    let saved = self.record.trust.unwrap_or(Trust::Trusted);
+                    let stays = trust == Trust::Trusted || saved == Trust::Diverged;
+                    self.record.set_trust(if stays { saved } else { trust }, is_repair);
                     self.record.save(&self.directory)?;
                 }
             }

@@ -1,6 +1,6 @@
 //! Asks the peers about their states, and draws the conclusions from their answers.
 
-use super::machine::Obstacle;
+use super::obstacle::Obstacle;
 use crate::kv_hash::{KvHash, RPC_TIMEOUT, request_hash};
 use futures::future::join_all;
 use rand::seq::SliceRandom;
@@ -14,6 +14,8 @@ pub(super) enum Peer {
     Unfit,
     /// It is empty or lags, so it can neither replace this member's state nor confirm it.
     Behind,
+    /// It is current, but has given no hash. For example, it has just compacted that revision.
+    Unhashed,
     Intact {
         id: u64,
         hash: KvHash,
@@ -29,7 +31,9 @@ pub(super) enum Verdict {
     Differs,
     /// There is no majority, and a peer has another.
     Disputed,
-    /// There is no majority, and no peer has another.
+    /// There is no majority, and a current peer could not be compared.
+    Incomplete,
+    /// There is no majority, but all current peers have the same.
     Unconfirmed,
 }
 
@@ -57,6 +61,8 @@ pub(super) fn judge(own: KvHash, peers: &[Peer]) -> Verdict {
         Verdict::Differs
     } else if others.count() > 0 {
         Verdict::Disputed
+    } else if peers.contains(&Peer::Unhashed) || sharing(peers, own) < intact(peers).count() {
+        Verdict::Incomplete
     } else {
         Verdict::Unconfirmed
     }
@@ -70,7 +76,9 @@ pub(super) fn choose_donor(peers: &[Peer], has_waited: bool) -> Result<u64, Obst
     match sharing(peers, hash) {
         count if is_majority(count, peers) => Ok(donor),
         count if count < intact(peers).count() => Err(Obstacle::Dispute),
-        _ if has_waited || peers.iter().all(|it| !matches!(it, Peer::Absent | Peer::Behind)) => {
+        _ if has_waited
+            || peers.iter().all(|it| matches!(it, Peer::Unfit | Peer::Intact { .. })) =>
+        {
             Ok(donor)
         }
         _ => Err(Obstacle::TooFewPeers),
@@ -132,7 +140,7 @@ impl Survey {
                 Some(_) if self.revisions().all(|(current, _)| current != *id) => Peer::Behind,
                 Some(_) => match request_hash(links, *id, question, RPC_TIMEOUT).await {
                     Some(hash) => Peer::Intact { id: *id, hash },
-                    None => Peer::Behind,
+                    None => Peer::Unhashed,
                 },
             }
         });

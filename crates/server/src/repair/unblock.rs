@@ -51,6 +51,16 @@ impl Driver<'_> {
         }
     }
 
+    /// Ends each pause as it comes. Returns at the first that it cannot end.
+    pub(super) async fn resume_until_stuck(&self) {
+        let mut pause = self.state.pause();
+        while pause.wait_for(Option::is_some).await.is_ok() {
+            if matches!(self.resume().await, Event::Resumed { is_stuck: true, .. }) {
+                return;
+            }
+        }
+    }
+
     /// On the only member, fails a write that needs an unreadable value, so that others proceed.
     /// An earlier process may have acknowledged an older entry, which must therefore not fail.
     async fn reject(&self, at: LogPosition) -> bool {
@@ -72,7 +82,7 @@ impl Driver<'_> {
         let mut values = Vec::new();
         for delta in &txn.deltas {
             let Some((key, base_at)) = txn.base_of(delta) else { continue };
-            // The proposer's base will do too, and is all there is if the txn fails another compare.
+            // The proposer's base will do too. It is all there is if another compare fails.
             let mut reads = FuturesUnordered::new();
             for &peer in &peers {
                 for revision in [written_at, base_at] {

@@ -11,6 +11,10 @@ use std::time::Duration;
 use tokio_util::sync::CancellationToken;
 use tonic::Status;
 
+/// Its data is readable, so "damaged" would send an operator to look at the disk.
+const DIVERGED: &str =
+    "etcdserver: this member's data differs from the majority's, and may be corrupt";
+
 /// A member's pre-checks, shared by all its connections.
 pub struct Prechecks {
     server: Arc<Server>,
@@ -61,7 +65,10 @@ impl Prechecks {
         let path = request.uri().path();
         let condition = self.server.repair.condition();
         if !condition.is_serving() && !serves_out_of_service(request, condition) {
-            return Err(Error::Damaged.into());
+            return Err(match self.server.repair.condition() {
+                Condition::Diverged => Status::unavailable(DIVERGED),
+                _ => Error::Damaged.into(),
+            });
         }
         // Clients do not resume a watch that ends with "no leader", so watches end by themselves.
         let is_cancellable = method.kind != CallKind::Unary
