@@ -128,6 +128,10 @@ impl Api {
         if !matches!(command, proposal::Command::Txn(_) | proposal::Command::DeleteRange(_)) {
             principal = self.access.actor(credentials, principal);
         }
+        // Locks and elections have passed no quota check, and apply does not know this alarm.
+        if self.server.quota.has_low_disks() && rusd_server::requests::quota::cost(&command) > 0 {
+            return Err(rusd_storage::Rejection::NoSpace.into());
+        }
         let deletes = rusd_server::limits::admit(&self.server, &command)?;
         let response = self.server.propose.submit_tracked(command, &principal, pending).await?;
         credentials.audit(|call| call.applied(&response));

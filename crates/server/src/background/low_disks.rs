@@ -24,6 +24,7 @@ pub(crate) fn report(server: &Server) -> DiskSpace {
     DiskSpace {
         is_tight: server.engine.is_tight(),
         stops_writes: server.quota.is_disk_exhausted(),
+        refuses_writes: server.quota.has_low_disks(),
         ..DiskSpace::default()
     }
 }
@@ -68,9 +69,13 @@ impl LowDisks {
         server
             .quota
             .set_quorum_needs_disk(voters.contains(&me) && others_with_room <= voters.len() / 2);
-        let blocking = blocking_members(&disks);
+        // A follower cannot tell a broken link from a peer's absence, so the leader decides.
+        let leader = server.consensus.status().leader;
+        let of_leader = server.members.presence().seen(leader).and_then(|peer| peer.disk_space);
+        let counts_absent = leader == me || of_leader.is_some_and(|space| space.refuses_writes);
+        let blocking = blocking_members(&disks, counts_absent);
         log_change(server, &server.quota.set_low_disks(blocking.clone()), &blocking);
-        if blocking.is_empty() && server.consensus.status().leader != 0 {
+        if blocking.is_empty() && leader != 0 {
             self.disarm_replicated(server).await;
         }
     }
@@ -128,9 +133,11 @@ impl LowDisks {
 }
 
 /// The members whose disks stop writes. There are none while the voters with room are a quorum.
-fn blocking_members(disks: &[(u64, Disk)]) -> Vec<u64> {
+/// Unless `counts_absent`, an unreachable voter is taken to have room.
+fn blocking_members(disks: &[(u64, Disk)], counts_absent: bool) -> Vec<u64> {
     let with = |wanted: Disk| disks.iter().filter(move |(_, disk)| *disk == wanted);
-    if with(Disk::HasRoom).count() > disks.len() / 2 {
+    let presumed = if counts_absent { 0 } else { with(Disk::Unreachable).count() };
+    if with(Disk::HasRoom).count() + presumed > disks.len() / 2 {
         return Vec::new();
     }
     with(Disk::Exhausted).map(|(id, _)| *id).collect()
@@ -163,7 +170,7 @@ mod tests {
     #[test]
     fn only_an_exhausted_disk_that_the_quorum_needs_stops_writes() {
         let blocking = |disks: &[Disk]| {
-            blocking_members(&(1..).zip(disks.iter().copied()).collect::<Vec<_>>())
+            blocking_members(&(1..).zip(disks.iter().copied()).collect::<Vec<_>>(), true)
         };
         assert_eq!(blocking(&[Exhausted]), [1]);
         assert_eq!(blocking(&[Exhausted, HasRoom, Exhausted]), [1, 3]);
@@ -171,5 +178,7 @@ mod tests {
         assert_eq!(blocking(&[Exhausted, HasRoom, HasRoom]), [0; 0]);
         assert_eq!(blocking(&[Unreachable, HasRoom, HasRoom]), [0; 0]);
         assert_eq!(blocking(&[Unreachable, HasRoom, Reclaiming]), [0; 0]);
+        let behind_a_broken_link = [(1, Exhausted), (2, HasRoom), (3, Unreachable)];
+        assert_eq!(blocking_members(&behind_a_broken_link, false), [0; 0]);
     }
 }

@@ -96,9 +96,14 @@ impl Quota {
         std::mem::replace(&mut self.low_disks.lock(), members)
     }
 
-    /// Whether every NOSPACE alarm is for a low disk.
+    /// Whether low disks stop writes.
+    pub fn has_low_disks(&self) -> bool {
+        self.has_low_disks.load(Relaxed)
+    }
+
+    /// Whether there is a NOSPACE alarm for a low disk, which no restart would help.
     pub fn alarm_clears_itself(&self) -> bool {
-        self.has_low_disks.load(Relaxed) && !self.alarmed.load(Relaxed)
+        self.has_low_disks()
     }
 
     /// Whether the store exceeds the quota and has applied puts since the last call. Members with a
