@@ -264,7 +264,7 @@ impl Drop for Contender<'_> {
         let key = self.key.clone();
         let pending = std::mem::take(&mut self.pending);
         let Self { is_takeover, withdrawable: known, .. } = *self;
-        // Admission control bounds the tasks that wait for a claim, and the keys bound the others.
+        // The limit on waiters bounds the tasks that wait for a claim; the keys bound the others.
         runtime.spawn(async move {
             let late = tokio::time::timeout(LATE_CLAIM_TIMEOUT, pending.response()).await;
             let late = late.ok().flatten().and_then(|late| withdrawable(&late, is_takeover));

@@ -50,6 +50,8 @@ const EXPECTED_WAIT_SHARE: f64 = 2.0 / 3.0;
 /// The window of an idle lane shrinks with this power of its slowness. With 1 it would settle at a
 /// latency above its share, because the slowness itself falls with the window.
 const SHRINK_EXPONENT: i32 = 2;
+/// A proposal counts as lost after this many request timeouts, so no latency is longer.
+const MAX_LATENCY_TIMEOUTS: u32 = 2;
 
 /// The two lanes of a member.
 pub(crate) struct Admission {
@@ -247,7 +249,8 @@ impl Drop for Permit {
             // A request whose client has left early says nothing about the latency. One that has
             // outlasted the request timeout does, although it was not applied.
             if self.is_applied || now - self.since > lane.request_timeout {
-                load.latency = now - self.since;
+                // Without the limit, one place that was held for minutes would close the window.
+                load.latency = (now - self.since).min(lane.request_timeout * MAX_LATENCY_TIMEOUTS);
             }
         }
         if self.is_applied {
@@ -345,6 +348,15 @@ mod tests {
         assert!(refused[1] > 0, "{refused:?}");
         assert_eq!(refused[4..], [0; 8]);
         assert!(!admission.is_overloaded());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_place_that_was_held_for_minutes_does_not_close_the_window() {
+        let admission = Admission::new(0, TIMEOUT);
+        let [first, _second] = [admission.admit(0, None).await, admission.admit(0, None).await];
+        sleep(Duration::from_secs(600)).await;
+        drop(first);
+        assert!(admission.admit(0, None).await.is_ok());
     }
 
     #[tokio::test(start_paused = true)]

@@ -31,7 +31,14 @@ impl PendingProposal {
     /// returns if it was lost.
     pub async fn response(mut self) -> Option<Response> {
         let may_commit = self.may_commit();
-        self.waiter.take().filter(|_| may_commit)?.outcome().await.ok()?.ok()
+        let mut waiter = self.waiter.take().filter(|_| may_commit)?;
+        // A lost proposal must not keep its place in admission control for as long as this waits.
+        if let Some((_permit, expiry)) = self.permit.take()
+            && let Ok(outcome) = tokio::time::timeout_at(expiry, waiter.outcome()).await
+        {
+            return outcome.ok()?.ok();
+        }
+        waiter.outcome().await.ok()?.ok()
     }
 }
 
