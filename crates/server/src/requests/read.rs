@@ -198,7 +198,9 @@ impl ReadIndex {
         let deadline = apply_timeout.map_or(deadline, |timeout| Instant::now() + timeout);
         tokio::time::timeout_at(deadline, inner.waiters.wait_applied(index))
             .await
-            .map_err(|_| Error::TimeoutApplied)
+            .map_err(|_| Error::TimeoutApplied)?;
+        debug_assert!(inner.waiters.applied_index() >= index, "a read would miss entry {index}");
+        Ok(())
     }
 
     /// Whether this member's leader has a quorum. Makes one attempt.
