@@ -70,7 +70,12 @@ impl Network {
     }
 
     pub fn set_link(&mut self, from: Host, to: Host, link: Link) {
-        self.links.insert((from, to), link);
+        let before = self.links.insert((from, to), link);
+        // The queue of a slow link can hold minutes of data. New data must not wait for all of it
+        // at the old rate, or a link that has healed would stay dead.
+        if before.is_some_and(|before| before.bytes_per_sec != link.bytes_per_sec) {
+            self.busy_until.remove(&(from, to));
+        }
     }
 
     pub fn set_listening(&mut self, host: Host, port: u16, is_listening: bool) {
