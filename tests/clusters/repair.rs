@@ -256,6 +256,7 @@ async fn a_diverged_member_keeps_its_state_and_its_vote_until_a_person_decides()
 
         let status = online(&cluster, &["status"]);
         assert!(status.code == Some(1) && status.stdout.contains("rusd compare"), "{status:?}");
+        assert!(!status.stdout.contains("Stop writes"), "{status:?}");
         let compared = online(&cluster, &["compare"]);
         let has_line = |who: &str, what: &str| {
             compared.stdout.lines().any(|line| line.starts_with(who) && line.ends_with(what))

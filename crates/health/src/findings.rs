@@ -211,7 +211,8 @@ impl CheckContext<'_> {
     fn inconsistencies(&self) -> Vec<Finding> {
         let mut hashes: BTreeMap<(i64, i64), BTreeMap<u32, Vec<&Member>>> = BTreeMap::new();
         let mut revisions: BTreeMap<u64, BTreeMap<i64, Vec<&Member>>> = BTreeMap::new();
-        for member in self.regular() {
+        // A member that knows of its difference has a finding of its own.
+        for member in self.regular().filter(|it| it.damage.as_deref() != Some("diverged")) {
             if let Some(hash) = member.hash {
                 hashes
                     .entry((hash.revision, hash.compact_revision))
@@ -226,7 +227,7 @@ impl CheckContext<'_> {
                 revisions.entry(applied).or_default().entry(revision).or_default().push(member);
             }
         }
-        let next = || vec![self.ctl("endpoint hashkv --cluster")];
+        let next = || vec![self.connection.rusd("compare")];
         let groups = |groups: Vec<&Vec<&Member>>| {
             groups.iter().map(|group| names(group).join(", ")).collect::<Vec<_>>().join(" | ")
         };
@@ -234,7 +235,7 @@ impl CheckContext<'_> {
         for ((revision, _), by_hash) in hashes.iter().filter(|(_, by_hash)| by_hash.len() > 1) {
             let text = format!(
                 "Data inconsistency: KV hashes differ at revision {revision}: {}. Stop writes, \
-                 keep the data dirs, and replace the members in the minority.",
+                 keep the data dirs, and compare the keys before you replace a member.",
                 groups(by_hash.values().collect())
             );
             found.push(Finding {
@@ -248,8 +249,8 @@ impl CheckContext<'_> {
             revisions.iter().filter(|(_, by_revision)| by_revision.len() > 1)
         {
             let text = format!(
-                "Data inconsistency: revisions differ at applied index {applied}: {}. Replace \
-                 the members in the minority.",
+                "Data inconsistency: revisions differ at applied index {applied}: {}. Keep the \
+                 data dirs, and compare the keys before you replace a member.",
                 groups(by_revision.values().collect())
             );
             found.push(Finding {
