@@ -190,10 +190,12 @@ async fn a_client_with_all_endpoints_loses_no_write_to_a_damaged_member() {
     // A connection that is open already gets a refusal that the client repeats elsewhere.
     let url = cluster.members[2].client_url();
     let endpoint = tonic::transport::Endpoint::from_shared(url).expect("a URL");
-    let client = Client::over(endpoint.user_agent("grpc-go/1").expect("a header").connect_lazy());
-    let small = client.put("key", "value").await.expect_err("out of service");
+    let endpoint = endpoint.user_agent("grpc-go/1").expect("a header");
+    // Each refusal ends its connection, and tonic may notice that too late for the next request.
+    let client = || Client::over(endpoint.connect_lazy());
+    let small = client().put("key", "value").await.expect_err("out of service");
     assert!(format!("{small:?}").contains("REFUSED_STREAM"), "{small:?}");
-    let large = client.put("key", vec![0; 300_000]).await.expect_err("out of service");
+    let large = client().put("key", vec![0; 300_000]).await.expect_err("out of service");
     assert_eq!(large.message(), "etcdserver: rpc not supported for learner");
     let status = cluster.etcdctl(&["endpoint", "status"]);
     assert_eq!(status.stdout.lines().count(), 3, "{status:?}");
