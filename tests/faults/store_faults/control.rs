@@ -3,7 +3,9 @@
 use crate::store_faults::store::{Store, alter};
 
 /// The advice that a damaged member must give.
-const ADVICE: &str = "replace this member (rusd replace NAME) and start it with an empty data dir";
+const ADVICE: &str = "replace this member (rusd replace NAME) and start it with an empty data dir. \
+     If they do not, it may have the only current copy: keep it, and run `rusd salvage` or \
+     restore from a backup";
 const OLDER: &str = "Start it with the version of rusd that wrote it";
 
 /// Changes the format number in the identity file. Its checksum doesn't cover that number.

@@ -2,7 +2,9 @@
 
 use crate::store_faults::store::{Store, alter, differences, refusal, tree};
 
-const ADVICE: &str = "replace this member (rusd replace NAME) and start it with an empty data dir";
+const ADVICE: &str = "replace this member (rusd replace NAME) and start it with an empty data dir. \
+     If they do not, it may have the only current copy: keep it, and run `rusd salvage` or \
+     restore from a backup";
 
 /// With this damage the member must either refuse to start, twice, or have all its data, because
 /// the changed bytes may not be part of the data.
