@@ -65,7 +65,7 @@ release-check: ## tier 3: every long suite in turn, with one table of results; r
 fault-stories: # one scenario for each kind of fault on real processes: about three minutes
 	$(cargo_test) --test faults fault:: -- --include-ignored
 
-verify: ## formatting, lints for Rust, shell and Go, rustdoc, workflows
+verify: ## formatting, lints for Rust, shell, Python and Go, rustdoc, workflows
 	scripts/lint-scripts.sh
 	$(CARGO) fmt --all --check
 	$(CARGO) clippy --workspace --all-targets --features micro-benchmarks -- -D warnings

@@ -1,18 +1,26 @@
 #!/usr/bin/env bash
-# Lints the shell scripts (shellcheck) and every Go module that has code (gofmt, go vet).
+# Lints the shell scripts (shellcheck), the Python files (Pyflakes) and every Go module that has code
+# (gofmt, go vet).
 #
-# As root it installs Debian's shellcheck if that is missing.
+# As root it installs Debian's shellcheck and pyflakes3 if they are missing.
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
 
-if ! command -v shellcheck >/dev/null; then
+require() { # require PROGRAM: Debian's package has the same name
+    ! command -v "$1" >/dev/null || return 0
     if [ "$(id -u)" -ne 0 ] || ! command -v apt-get >/dev/null; then
-        echo "$0: shellcheck is missing. Install the package shellcheck" >&2
+        echo "$0: $1 is missing. Install the package $1" >&2
         exit 1
     fi
-    { apt-get update && DEBIAN_FRONTEND=noninteractive apt-get install -y shellcheck; } >/dev/null
-fi
+    { apt-get update && DEBIAN_FRONTEND=noninteractive apt-get install -y "$1"; } >/dev/null
+}
+
+require shellcheck
 { git ls-files '*.sh' && git grep -lE '^#!.*[/ ](ba)?sh$' -- ':!*.md' ':!*.rs'; } | sort -u | xargs shellcheck -x
+
+# Only Debian calls it pyflakes3.
+pyflakes=$(command -v pyflakes) || { pyflakes=pyflakes3 && require pyflakes3; }
+git ls-files '*.py' | xargs "$pyflakes"
 
 unformatted=$(git ls-files '*.go' | xargs gofmt -l)
 [ -z "$unformatted" ] || { echo "$0: run gofmt -w on: $unformatted" >&2; exit 1; }
