@@ -24,7 +24,7 @@ export RUST_TEST_THREADS
 # `##` describes a main target, and `#` any other.
 list_targets = sed -nE 's/^([a-z0-9-]+):[^\#]* \#{$(1)} /\1	/p' $(MAKEFILE_LIST) | expand -t 18
 
-.PHONY: help-all debug
+.PHONY: help-all debug run
 help: ## list the main targets; help-all adds the rest
 	@$(call list_targets,2)
 
@@ -33,6 +33,9 @@ help-all: help
 
 debug: ## an unoptimized binary, target/debug/rusd, which the tests reuse
 	$(debug_build)
+
+run: debug ## start one member of that binary on http://localhost:2379, until Ctrl-C
+	target/debug/rusd
 
 build: ## the release binary, target/release/rusd
 	$(CARGO) build --release --bin rusd
@@ -71,6 +74,14 @@ verify: ## formatting, lints for Rust, shell, Python and Go, rustdoc, workflows
 	$(CARGO) clippy --workspace --all-targets --features micro-benchmarks -- -D warnings
 	RUSTDOCFLAGS="-D warnings" $(CARGO) doc --workspace --no-deps
 	@if ls .github/workflows/*.yml >/dev/null 2>&1; then tools/build.sh actionlint && tools/bin/actionlint; fi
+
+.PHONY: book diagrams
+book: ## the manual as target/book/index.html, with its links checked; needs Python
+	scripts/diagrams.sh --check
+	scripts/book.py target/book
+
+diagrams: # render the changed diagrams in docs/diagrams; needs Graphviz
+	scripts/diagrams.sh
 
 .PHONY: check-macos deny outside-crate
 check-macos: # type-check for macOS, on Linux
@@ -157,7 +168,7 @@ model: # the models of membership and of repair, with EVENTS more faults than in
 	MODEL_EVENTS=$(or $(EVENTS),1) $(cargo_test) --lib repair::model -- --nocapture
 
 .PHONY: etcd-tests
-etcd-tests: build ## etcd's own end-to-end tests, see docs/etcd-tests.md; ONLY=TestCtlV3 chooses by name
+etcd-tests: build ## etcd's own end-to-end tests, see docs/testing.md; ONLY=TestCtlV3 chooses by name
 	scripts/etcd-tests.sh $(ONLY)
 
 # Only documented items are added to this list. The hidden ones are frozen in src/released.rs.

@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Runs etcd's own end-to-end tests on rusd: the suites `e2e` and `common` of the etcd that
-# tools/tests/go.mod pins, with the real etcdctl and etcdutl. docs/etcd-tests.md lists the expected
+# tools/tests/go.mod pins, with the real etcdctl and etcdutl. docs/testing.md lists the expected
 # failures with reasons; the script exits with 0 if no other test fails.
 #
 # etcd-tests.sh [--server rusd|etcd] [--suite e2e|common] [--jobs N] [--out DIR] [PATTERN]
@@ -84,7 +84,7 @@ at_a_time() { xargs -r -P "$1" -n 2 bash -c 'one "$@"' one; }
 } | tee "$root/results"
 
 # shellcheck disable=SC2016 # The backticks are Markdown.
-cannot=$(grep '^| `Test' docs/etcd-tests.md | grep -oE '`Test[A-Za-z0-9_]+`' | tr -d '`')
+cannot=$(grep '^| `Test' docs/testing.md | grep -oE '`Test[A-Za-z0-9_]+`' | tr -d '`')
 news=0
 while read -r _ outcome name _; do
     [ "$outcome" = FAIL: ] && ! grep -qx "$name" <<<"$cannot" && { echo "not among those that can't pass: $name"; news=$((news + 1)); }

@@ -35,18 +35,19 @@ start_object_store
 
 pages=()
 for page in docs/*.md; do
-    # These are for developers: their blocks are make targets. package-test.sh runs those of bundles.md,
-    # and k8s-test.sh those of kubernetes.md.
-    case $page in docs/bundles.md | docs/kubernetes.md | docs/envelope.md | docs/etcd-tests.md | docs/releasing.md | docs/testing.md) ;; *) pages+=("$page") ;; esac
+    # These are for developers: their blocks are make targets. k8s-test.sh runs those of kubernetes.md.
+    case $page in docs/kubernetes.md | docs/envelope.md | docs/releasing.md | docs/testing.md) ;; *) pages+=("$page") ;; esac
 done
 extract_blocks "${pages[@]}"
+# Bundles need real systems, so package-test.sh runs these.
+rm "$WORK"/blocks/cluster#{set-up-with-bundles,change-the-settings,add-a-host,replace-a-host,renew-the-certificates}.1
 
 bootstrap() {
     run install#debian-package.1
     run install#debian-package.2
     expect '^hello$'
-    run cluster#bootstrap-three-members.1
-    run cluster#bootstrap-three-members.2
+    run cluster#set-up-by-hand.1
+    run cluster#set-up-by-hand.2
     run cluster#connect.1
     has_voters 3
     run_allowing 1 troubleshooting#check-the-cluster.1
@@ -59,7 +60,7 @@ bootstrap() {
 
 grpc_proxy() {
     local proxies=()
-    run_in_background 'proxy#.1'
+    run_in_background proxy#grpc-proxy.1
     proxies+=($!)
     run_in_background proxy#several-proxies.1
     proxies+=($!)
@@ -72,11 +73,11 @@ grpc_proxy() {
 
 enable_tls() {
     local step
-    run tls#create-certificates.1
-    run tls#install-certificates.1
-    for step in 1 2 3; do run "tls#switch-a-running-cluster-to-tls.$step"; done
+    run access#create-certificates.1
+    run access#install-certificates.1
+    for step in 1 2 3; do run "access#switch-a-running-cluster-to-tls.$step"; done
     scheme=https
-    run tls#switch-a-running-cluster-to-tls.4
+    run access#switch-a-running-cluster-to-tls.4
     admin "etcdctl member list"
     expect 'https://.*https://' 3
     scheme=http on admin "curl -fsS http://10.0.0.1:2379/version" && fail "a still serves plain HTTP"
@@ -87,14 +88,14 @@ enable_tls() {
 enable_continuous_backup() {
     local host
     for host in a b c; do printf '%s\n' "${STORE_KEYS[@]}" >>"$WORK/$host/etc/default/rusd"; done
-    run continuous-backup#turn-it-on.1
-    run continuous-backup#turn-it-on.2
+    run backup#continuous-backup.1
+    run backup#continuous-backup.2
 }
 
 renew_certificates() {
     cp "$WORK/a/etc/rusd/member.crt" "$WORK/old.crt"
-    run tls#renew-certificates.1
-    run tls#renew-certificates.2
+    run access#renew-certificates.1
+    run access#renew-certificates.2
     cmp -s "$WORK/a/etc/rusd/member.crt" "$WORK/old.crt" && fail "the certificate was not renewed"
     healthy a b c
 }
@@ -137,39 +138,39 @@ has_scheduled_backup() { compgen -G "$WORK/[abc]/mnt/backup/rusd/rusd-*.db" >/de
 restore_snapshot() {
     local step before
     before=$(current_revision)
-    for step in 1 2 3 4 5; do run "backup-restore#restore-a-cluster.$step"; done
+    for step in 1 2 3 4 5; do run "disaster-recovery#restore-a-cluster.$step"; done
     expect '^hello$'
     [ "$(current_revision)" -gt $((before + 999000000)) ] || fail "the revision was not bumped"
     [ -d "$WORK/a/var/lib/etcd/default/member.before-restore" ] || fail "the old data was not kept"
 }
 
 save_and_restore() {
-    run backup-restore#save-a-snapshot.1
+    run backup#save-a-snapshot.1
     restore_snapshot
 }
 
 back_up_and_restore() {
-    run backup-restore#scheduled-backups.1
+    run backup#scheduled-backups.1
     eventually has_scheduled_backup
 
     admin "etcdctl put /config/limit 5"
     revision=$(current_revision)
     admin "etcdctl put /config/limit 6"
-    run backup-restore#inspect-key-history.1
+    run undo#inspect-key-history.1
     expect '^  \+ [56]$' 2
-    run backup-restore#inspect-key-history.2
+    run undo#inspect-key-history.2
     expect '^  \+ 6$'
 
     admin "etcdctl put /config/limit 7"
     revision=$(current_revision)
-    run backup-restore#save-a-snapshot.1
+    run backup#save-a-snapshot.1
     admin "etcdctl del --prefix /config/"
-    run_allowing 2 backup-restore#undo-a-deletion.1
+    run_allowing 2 undo#undo-a-deletion.1
     expect "--to-revision=$revision\\b"
-    run backup-restore#undo-a-deletion.2
+    run undo#undo-a-deletion.2
     has_value /config/limit 7
     admin "etcdctl del /config/limit"
-    run backup-restore#recover-keys-from-a-backup.1
+    run undo#recover-keys-from-a-snapshot.1
     has_value /config/limit 7
 
     admin "etcdctl put /config/limit 8"
@@ -190,18 +191,18 @@ restore_to_a_time() {
     revision=$(current_revision)
     admin "etcdctl compact $revision"
     eventually is_uploaded "$revision"
-    run continuous-backup#list-and-verify.1
+    run backup#list-and-verify.1
     expect 'the newest state'
-    run continuous-backup#bring-back-a-prefix.1
+    run undo#undo-from-a-continuous-backup.1
     has_value /config/limit 9
 
     admin "etcdctl put /config/limit 10"
-    run backup-restore#restore-a-cluster-to-any-second.1
+    run disaster-recovery#restore-a-cluster-to-any-second.1
     for host in a b c; do on "$host" "rm -r /var/lib/etcd/default"; done
-    run backup-restore#restore-a-cluster-to-any-second.2
+    run disaster-recovery#restore-a-cluster-to-any-second.2
     expect 'delete "/config/limit"'
     point=$(sed -n 's/.*--to-point=\([0-9a-f].*\)/\1/p' "$WORK/output")
-    for step in 3 4; do run "backup-restore#restore-a-cluster-to-any-second.$step"; done
+    for step in 3 4; do run "disaster-recovery#restore-a-cluster-to-any-second.$step"; done
     healthy a b c
     has_value /config/limit 9
 }
@@ -217,10 +218,10 @@ alarms_and_limits() {
     run quotas#limits.2
     admin "rusd limit list --cluster"
     expect "/registry/events/|$net\\.7" 0
-    run disaster-recovery#corrupt-alarm.1
+    run repair#corrupt-alarm.1
     expect '^https://' 3
     [ "$(cut -d, -f2 "$WORK/output" | sort -u | wc -l)" = 1 ] || fail "the hashes differ"
-    run disaster-recovery#corrupt-alarm.2
+    run repair#corrupt-alarm.2
 }
 
 start_d() {
@@ -271,9 +272,9 @@ change_members() {
 
 proxy_and_discovery() {
     local gateway
-    run_in_background cluster#proxies.1
+    run_in_background proxy#tcp-gateway.1
     gateway=$!
-    eventually try cluster#proxies.2
+    eventually try proxy#tcp-gateway.2
     expect '^hello$'
     kill "$gateway"
     wait "$gateway" || true
@@ -295,13 +296,13 @@ authenticate() {
     local no_user='export ETCDCTL_CERT=pki/member-a.crt ETCDCTL_KEY=pki/member-a.key'
     local root='export ETCDCTL_CERT=pki/root.crt ETCDCTL_KEY=pki/root.key'
     admin "$no_user"
-    run authentication#enable-authentication.2
+    run access#enable-authentication.2
     on admin "etcdctl --user=app:other-secret put greeting changed" && fail "app wrote outside its prefix"
     expect 'etcdserver: permission denied'
     admin "$root"
-    run authentication#reset-the-root-password.1
+    run access#reset-the-root-password.1
     admin "$no_user"
-    run authentication#disable-authentication.1
+    run access#disable-authentication.1
     expect '^Authentication Disabled$'
     admin "$root"
     admin "echo secret | etcdctl user passwd root --interactive=false && etcdctl auth enable"
@@ -371,7 +372,7 @@ migrate() {
 bootstrap
 grpc_proxy
 enable_tls
-run authentication#enable-authentication.1
+run access#enable-authentication.1
 enable_continuous_backup
 if [ -n "${RUNBOOKS:-}" ]; then
     rewrite_data

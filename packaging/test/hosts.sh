@@ -1,6 +1,6 @@
 # shellcheck shell=bash disable=SC2034,SC2154
 # The part `hosts` of scripts/package-test.sh, which sources this file: runs the command blocks of
-# docs/bundles.md. The hosts a to e are Debian systems with systemd, each in its own network
+# docs/cluster.md. The hosts a to e are Debian systems with systemd, each in its own network
 # namespace. Only scp, ssh and sudo are stand-ins.
 
 declare -A host_init=() host_booted=() host_cgroup=()
@@ -38,7 +38,7 @@ workstation() {
 }
 
 documented() { # documented SECTION: its command block
-    awk -v title="## $1" '/^## / { here = $0 == title } /^```/ { fenced = !fenced; next } here && fenced' docs/bundles.md
+    awk -v title="## $1" '/^## / { here = $0 == title } /^```/ { fenced = /^```sh$/; next } here && fenced' docs/cluster.md
 }
 
 until_workstation() { # until_workstation WHAT WANTED COMMANDS
@@ -69,8 +69,8 @@ test_hosts() {
     done
     on d 'etcdctl put precious data' >/dev/null
 
-    has "the docs have eight commands" '^8$' "$(documented 'Set up the cluster' | wc -l)"
-    output=$(workstation "$(documented 'Set up the cluster')")
+    has "the docs have eight commands" '^8$' "$(documented 'Set up with bundles' | wc -l)"
+    output=$(workstation "$(documented 'Set up with bundles')")
     has "the first host does not wait for the others" '^a has started' "$output"
     has "an unused single member is moved aside" '^b: moved the unused' "$output"
     has "rusd status shows the last member" '^c +(leader|follower) ' "$output"

@@ -13,10 +13,10 @@ SEED=${SEED:-$RANDOM}
 . scripts/operations/etcd.sh
 scheme=https QUOTA_BYTES=$((2 << 30))
 create_hosts "$1"
-extract_blocks docs/{back-to-etcd,canary,install,migration,tls}.md
+extract_blocks docs/{access,back-to-etcd,canary,install,migration}.md
 
-run tls#create-certificates.1
-run tls#install-certificates.1
+run access#create-certificates.1
+run access#install-certificates.1
 for host in a b c; do
     ip=10.0.0.${number[$host]}
     must "$host" "mv /etc/default/{rusd,etcd}

@@ -244,8 +244,8 @@ all_members_run() { # all_members_run rusd|etcd
 }
 
 install_certificate_on_d() {
-    run tls#create-certificates.2
-    run tls#install-certificates.1 d
+    run access#create-certificates.2
+    run access#install-certificates.1 d
 }
 
 require_all_blocks_ran() {

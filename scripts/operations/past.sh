@@ -49,7 +49,7 @@ move_host() {
     rm -r "$WORK/$host/var/lib/etcd/default" "$WORK/admin/home/pki/member-$host".*
     sed -i "s/$net\.$old:/$net.$new:/g" "$WORK/admin/exports" "$WORK/$host/etc/default/rusd"
     admin "rusd certs pki --member $host=$net.$new,127.0.0.1 && scp pki/ca.crt pki/member-$host.{crt,key} $host:"
-    run tls#install-certificates.1 "$host"
+    run access#install-certificates.1 "$host"
     admin "rusd replace $host --peer-urls=https://$net.$new:2380 --wait=false"
     grep -oE 'ETCD_INITIAL_[A-Z_]+=.*' "$WORK/output" >>"$WORK/$host/etc/default/rusd"
     must "$host" "sudo systemctl start rusd"

@@ -100,6 +100,42 @@ fn links_resolve() {
     assert_eq!(broken, Vec::<String>::new());
 }
 
+/// Messages, alerts and packaged files send their readers to pages, so those must not move.
+#[test]
+fn pages_that_the_product_names_exist() {
+    let shipped =
+        ["docs/alerts.yml", "packaging/chart/values.yaml", "packaging/kubeadm/cluster.yaml"];
+    let files = PRODUCT
+        .iter()
+        .flat_map(|root| sources(root))
+        .chain(shipped.map(|path| (path.to_owned(), read(path))));
+    let mut gone = Vec::new();
+    for (path, text) in files {
+        let words = text
+            .split(|character: char| !character.is_alphanumeric() && !"/-.#".contains(character));
+        let pages = words.filter(|word| word.starts_with("docs/") && word.contains(".md"));
+        let missing = pages.filter(|page| !resolves("README.md", page.trim_end_matches('.')));
+        gone.extend(missing.map(|page| format!("{path}: {page}")));
+    }
+    assert_eq!(gone, Vec::<String>::new());
+}
+
+/// The chart that begins "Find the problem" quotes `rusd status`.
+#[test]
+fn documented_findings_are_in_the_source() {
+    let files = ["crates/health/src", "crates/ops/src/status"].into_iter().flat_map(sources);
+    let all: String = files.map(|(_, text)| text).collect();
+    let page = read("docs/troubleshooting.md");
+    let (steps, _) = page.split_once("\n## ").expect("it has sections");
+    let quotes: Vec<&str> =
+        steps.split("**`").skip(1).filter_map(|rest| rest.split('`').next()).collect();
+    assert!(quotes.len() > 10, "{quotes:?}");
+    assert_eq!(
+        quotes.into_iter().filter(|quote| !all.contains(quote)).collect::<Vec<_>>(),
+        Vec::<&str>::new()
+    );
+}
+
 /// Whether the link's file exists, and its anchor if it has one.
 fn resolves(document: &str, target: &str) -> bool {
     let (path, anchor) = target.split_once('#').unwrap_or((target, ""));
