@@ -27,7 +27,7 @@ jobs:
       fail-fast: false
       matrix:
         include:
-          - {name: lint, stages: verify}
+          - {name: lint, stages: verify book}
           - {name: quick, stages: test bench-smoke single-node multi-node envelope-corners}
           - {name: full, stages: test-rest}
           - {name: operator, stages: upgrade operations ui}
@@ -68,7 +68,7 @@ jobs:
         uses: actions/cache@v4
         with:
           path: tools/bin
-          key: tools-${{ matrix.name }}-${{ hashFiles('tools/build.sh', 'tools/minio.sh', 'tools/**/go.mod', 'tools/**/go.sum') }}
+          key: tools-${{ matrix.name }}-${{ hashFiles('tools/build.sh', 'tools/mdbook.sh', 'tools/minio.sh', 'tools/**/go.mod', 'tools/**/go.sum') }}
 
       - uses: mamba-org/setup-micromamba@v2
         with:
@@ -80,6 +80,10 @@ jobs:
         run: |
           PATH="$RUNNER_TEMP/bin:$PATH" tools/minio.sh
           test -x tools/bin/minio
+
+      - name: mdBook
+        if: matrix.name == 'lint'
+        run: PATH="$RUNNER_TEMP/bin:$PATH" tools/mdbook.sh
 
       # Network namespaces, loop devices and mounts need root. A skipped test fails the run.
       - name: Lint, build and test
