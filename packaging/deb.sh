@@ -3,7 +3,8 @@
 #
 # deb.sh ARCH PROGRAM DOCS OUT
 #
-# DOCS is a directory with LICENSE, third-party.txt and the like. Prints the path of the package.
+# DOCS is a directory with third-party.txt, and the manual in docs/ and html/. Prints the path of the
+# package.
 #
 # The package replaces Debian's etcd-server and etcd-client: same paths, user, unit and settings. A
 # second package holds the debug symbols.
@@ -38,6 +39,7 @@ install -D -m 644 packaging/deb/rusd.service "$root/lib/systemd/system/rusd.serv
 install -D -m 644 packaging/deb/rusd.default "$root/etc/default/rusd"
 install -D -m 644 packaging/deb/copyright "$doc/copyright"
 install -D -m 644 packaging/deb/lintian-overrides "$root/usr/share/lintian/overrides/rusd"
+cp -r "$docs/docs" "$docs/html" "$doc"
 gzip -9n <"$docs/third-party.txt" >"$doc/third-party.txt.gz"
 printf 'rusd (%s) stable; urgency=medium\n\n  * See CHANGELOG.md in the source tree.\n\n -- %s  %s\n' \
     "$version" "$maintainer" "$(date -uR -d "@$SOURCE_DATE_EPOCH")" | gzip -9n >"$doc/changelog.gz"

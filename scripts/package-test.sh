@@ -7,7 +7,7 @@
 #             /etc/hosts and DNS; other architectures under qemu
 #   deb       a fresh Debian (debootstrap) with its own etcd and systemd: install, upgrade (also to
 #             a version that doesn't start), purge that etcd, restore, and remove; lintian
-#   hosts     the commands of docs/bundles.md on four such systems, each in its own network
+#   hosts     the bundles of docs/cluster.md on four such systems, each in its own network
 #             namespace, also with users and a member down (packaging/test/hosts.sh)
 #   image     unpacked with umoci and run with crun or runc, else in a chroot; its
 #             binaries pass multi-node-test.sh
@@ -84,6 +84,8 @@ test_archive() {
     root=$(echo "$dir"/*)
     (cd dist && sha256sum --quiet --check SHA256SUMS)
     libraries "$root" "$root/rusd"
+    has "the archive has the manual" 'Migrate from etcd' "$(cat "$root/html/toc.html")"
+    has "and the pages that messages name" '^# Migrate from etcd' "$(cat "$root/docs/migration.md")"
     for name in rusd etcd; do has "$name --version" "^rusd Version: $version" "$(chroot "$root" "/$name" --version)"; done
     has "etcd says who it is" 'This etcd is rusd' "$(chroot "$root" /etcd --help 2>&1)"
     has "etcdctl version" 'etcdctl version: 3' "$(chroot "$root" /etcdctl version)"
@@ -178,6 +180,8 @@ test_deb() {
     else
         skipped+=("lintian isn't installed")
     fi
+    has "the package has the manual" '/usr/share/doc/rusd/html/index.html$' "$(dpkg-deb -c "$package")"
+    has "and the pages that messages name" '/usr/share/doc/rusd/docs/migration.md$' "$(dpkg-deb -c "$package")"
     if [ ! -e "$DEBIAN/ready" ]; then skipped+=("deb: no debootstrap"); return; fi
     if ! boot "$root"; then
         tail -n 20 "$WORK/systemd.log"

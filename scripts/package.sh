@@ -6,7 +6,8 @@
 # Without arguments it packages every architecture that scripts/package-build.sh has built. IMAGE
 # sets the image name.
 #
-#   rusd-vVERSION-CPU-unknown-linux-musl.tar.gz   the binary, with links under etcd's names
+#   rusd-vVERSION-CPU-unknown-linux-musl.tar.gz   the binary, with links under etcd's names, and
+#                                                 the manual
 #   ...-debug.tar.gz                              rusd.debug, to be unpacked beside it: symbols
 #                                                 and line numbers for backtraces and profiles;
 #                                                 rusd.profdata, which reproduces the build
@@ -18,7 +19,7 @@
 #   rusd-VERSION-ARCH.cdx.json                    software bill of materials (CycloneDX)
 #   SHA256SUMS
 #
-# Needs dpkg-deb and jq. The output is reproducible: the same binaries give the same files.
+# Needs dpkg-deb, jq and Python. The output is reproducible: the same binaries give the same files.
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
 archs=("$@")
@@ -40,6 +41,10 @@ pack() { # pack ARCHIVE DIRECTORY: what lies in $work/DIRECTORY
 }
 
 cp LICENSE README.md CHANGELOG.md "$work/docs"
+# Messages name pages such as docs/migration.md, so those come along with the book.
+cp -r docs "$work/docs"
+SOURCE_URL='' scripts/book.py "$work/docs/html"
+chmod -R u=rwX,go=rX "$work/docs"
 images=()
 for arch in "${archs[@]}"; do
     case $arch in
@@ -51,13 +56,13 @@ for arch in "${archs[@]}"; do
     esac
     program=$PWD/target/package/$arch/rusd
     packaging/contents.sh "$target" sbom >"$out/rusd-$version-$arch.cdx.json"
-    packaging/contents.sh "$target" licenses >"$work/docs/third-party.txt"
+    packaging/contents.sh "$target" licenses | cat packaging/book/third-party.txt - >"$work/docs/third-party.txt"
 
     name=rusd-v$version-$target # as cargo-binstall looks for it
     mkdir "$work/$name"
     install -m 755 "$program" "$work/$name/rusd"
     for link in etcd etcdctl etcdutl; do ln -s rusd "$work/$name/$link"; done
-    cp "$work/docs/"* "$work/$name"
+    cp -r "$work/docs/"* "$work/$name"
     pack "$name.tar.gz" "$name"
     if [ -e "$program.debug" ]; then
         rm -r "${work:?}/$name"

@@ -76,6 +76,14 @@ jobs:
           go-version-file: tools/go.mod
           cache: false
 
+      - uses: mamba-org/setup-micromamba@v2
+        with:
+          micromamba-binary-path: ${{ runner.temp }}/bin/micromamba
+          init-shell: none
+
+      - name: mdBook
+        run: PATH="$RUNNER_TEMP/bin:$PATH" tools/mdbook.sh
+
       - name: Package
         env:
           IMAGE: ghcr.io/${{ github.repository }}/etcd
@@ -85,11 +93,6 @@ jobs:
           # Artifacts lose the executable bit.
           chmod +x target/package/*/rusd
           scripts/package.sh amd64 arm64
-
-      - uses: mamba-org/setup-micromamba@v2
-        with:
-          micromamba-binary-path: ${{ runner.temp }}/bin/micromamba
-          init-shell: none
 
       # For the test of the chart's continuous backup.
       - name: MinIO
@@ -214,6 +217,14 @@ jobs:
           pattern: macos-*
           path: target/package
           merge-multiple: true
+
+      - uses: mamba-org/setup-micromamba@v2
+        with:
+          micromamba-binary-path: ${{ runner.temp }}/bin/micromamba
+          init-shell: none
+
+      - name: mdBook
+        run: PATH="$RUNNER_TEMP/bin:$PATH" tools/mdbook.sh
 
       - name: Package and upload
         env:
