@@ -64,6 +64,26 @@ func TestScenarios(t *testing.T) {
 	}
 }
 
+// A workload must have a target, a published row or a place in a preset, or be needed by one that has.
+func TestEveryWorkloadIsUsed(t *testing.T) {
+	used := strings.Split(quickWorkloads+","+smokeWorkloads+","+trainedWorkloads, ",")
+	used = append(used, "scale-") // `make bench-scale` judges these by their growth
+	used = slices.Concat(used, report.PublishedWorkloads(), report.ScaleWorkloads())
+	for _, target := range report.Targets {
+		used = append(used, target.Workload)
+	}
+	env := &Env{Only: used}
+	for _, s := range scenarios() {
+		s.ID = "" // a workload with the name of its scenario must not select the others
+		selected := env.selected(s)
+		for _, w := range s.Workloads {
+			if !slices.ContainsFunc(selected, func(other Workload) bool { return other.ID == w.ID }) {
+				t.Errorf("nothing uses %s", w.ID)
+			}
+		}
+	}
+}
+
 // Workloads that the selected ones need run, too. If a needed one fails, the workload that needs it fails, and the other server goes on.
 // Only etcd gets a second attempt.
 func TestTurns(t *testing.T) {

@@ -37,8 +37,8 @@ func oneMember() Scenario {
 	lone := Workload{ID: "put-polite", Title: "a lone put of 256 B, 1 ms think time", Note: "The servers alternate request by request.", Run: lonePuts}
 	return Scenario{ID: "one-member", Members: 1, Paired: true, Setup: warmUp, Workloads: append(smallWorkloads("", "",
 		puts(1, 3000, 200), puts(64, 30000, 3000), puts(1000, 50000, 3000),
-		ranges("l", 1, 6000, 500), ranges("l", 64, 50000, 5000), ranges("l", 1000, 60000, 5000),
-		ranges("s", 1, 6000, 500), ranges("s", 64, 50000, 5000), ranges("s", 1000, 60000, 5000),
+		ranges("l", 64, 50000, 5000), ranges("l", 1000, 60000, 5000),
+		ranges("s", 64, 50000, 5000), ranges("s", 1000, 60000, 5000),
 		smallLoad{"txn-put", "txn with one put of 256 B", txnPut, 64, 30000, 3000},
 		smallLoad{"txn-mixed", "txn, even mix of puts and ranges of up to 1,000 keys", txnMixed, 64, 2500, 128},
 		smallLoad{"stm", "STM, 2 of 1,000 keys per transaction, 1 written", stm, 64, 15000, 1000},
@@ -49,8 +49,8 @@ func oneMember() Scenario {
 // threeMembers measures clients that are spread over all endpoints.
 func threeMembers() Scenario {
 	return Scenario{ID: "three-members", Members: 3, Paired: true, Setup: warmUp, Workloads: smallWorkloads("3m-", ", 3 members",
-		puts(1, 2000, 100), puts(64, 15000, 1000), puts(1000, 30000, 1000),
-		ranges("l", 64, 20000, 2000), ranges("l", 1000, 40000, 2000), ranges("s", 64, 40000, 2000),
+		puts(64, 15000, 1000), puts(1000, 30000, 1000),
+		ranges("l", 64, 20000, 2000), ranges("l", 1000, 40000, 2000),
 	)}
 }
 

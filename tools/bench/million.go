@@ -46,8 +46,6 @@ func million() Scenario {
 			{ID: "snapshot-save", Title: "snapshot save, 1M keys of 50 + 512 B", Note: probes, Run: saveSnapshot},
 			{ID: "snapshot-restore", Title: "snapshot restore, until the first linearizable get", Needs: "snapshot-save",
 				Note: "With `etcdutl snapshot restore`, and with `rusd snapshot restore`.", Run: restoreSnapshot},
-			{ID: "take-over", Title: "startup on an etcd data directory with 1M keys, until the first linearizable get", Needs: "snapshot-save",
-				Note: "For etcd this is a normal startup.", Run: takeOver},
 			{ID: "compact", Title: "physical compaction after overwriting half of 1M keys",
 				Note: probes + " \"Idle\" is the same probe on an otherwise idle server.", Run: compactHalf},
 			{ID: "million", Title: "1M keys of 50 + 512 B: memory and disk usage after restart, LISTs and compaction",

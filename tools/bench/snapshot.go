@@ -101,19 +101,3 @@ func restoreSnapshot(r *Round) (report.Sample, error) {
 	}
 	return report.Sample{"time_s": restored.Seconds() + started.boot["time_s"], "peak_mib": max(peak, started.boot["peak_mib"])}, nil
 }
-
-// takeOver starts the server on the data directory of an etcd. For etcd that is a restart.
-func takeOver(r *Round) (report.Sample, error) {
-	cluster, _, err := r.restore(r.env.Etcdutl)
-	if cluster != nil {
-		defer cluster.Remove()
-	}
-	if err != nil {
-		return nil, err
-	}
-	started := &Round{ctx: r.ctx, env: r.env, server: r.server, cluster: cluster}
-	if err := started.start(); err != nil {
-		return nil, err
-	}
-	return started.boot, nil
-}

@@ -30,8 +30,6 @@ func watching() Scenario {
 		{ID: "watch-delivery", Title: "watch latency from put request to event: 100 watchers, 500 puts/s", Note: "10 streams with 10 watches each, and one put at a time.",
 			Run: func(r *Round) (report.Sample, error) { return r.watchDelay(false) }},
 		{ID: "watch-catch-up", Title: "catch-up: 1,000 watchers starting 2,000 revisions behind", Note: "10 streams with 100 watches each, 2M events in total. " + discards, Run: catchUp},
-		{ID: "watch-stalled", Title: "puts from 64 clients with 10,000 watchers, 1,000 of them stalled",
-			Note: "100 streams with 100 watches each, ten of them on each key. The stalled watchers use ten separate connections. Retained throughput is relative to puts without watchers just before.", Run: stalledWatchers},
 	}}
 }
 
@@ -39,21 +37,16 @@ func fanOutOneKey(r *Round) (report.Sample, error) {
 	return r.fanOut(fan{conns: 10, streams: 1, each: 100, keys: 1, puts: r.N(3000, 1), callers: 16})
 }
 
-// putLoad always runs the same put workload, on a key space of the size that the watchers expect.
-func (r *Round) putLoad(keys int) (report.Sample, error) {
-	l := smallLoad{send: putAmong(keys), clients: 64}
-	return l.measure(r, "rate", func(p *pool) error { return p.run(r.watchedPuts()-l.clients, nil, l.send) })
-}
-
-// watchedPuts is the number of puts of putLoad, with its warm-up.
-func (r *Round) watchedPuts() int {
-	return r.N(30000, 128)
+// putLoad always runs the same put workload.
+func (r *Round) putLoad() (report.Sample, error) {
+	l := smallLoad{send: putAmong(keySpace), clients: 64}
+	return l.measure(r, "rate", func(p *pool) error { return p.run(r.N(30000, 128)-l.clients, nil, l.send) })
 }
 
 func idleWatchers(r *Round) (report.Sample, error) {
 	const conns, streams = 10, 10
 	each := r.N(100, 10)
-	before, err := r.putLoad(keySpace)
+	before, err := r.putLoad()
 	if err != nil {
 		return nil, err
 	}
@@ -72,13 +65,13 @@ func idleWatchers(r *Round) (report.Sample, error) {
 	if err != nil {
 		return nil, err
 	}
-	sample, err := r.putLoad(keySpace)
+	sample, err := r.putLoad()
 	if err != nil {
 		return nil, err
 	}
 	watchers.Close()
 	sleep(r.ctx, time.Second)
-	after, err := r.putLoad(keySpace)
+	after, err := r.putLoad()
 	if err != nil {
 		return nil, err
 	}
@@ -183,39 +176,5 @@ func catchUp(r *Round) (report.Sample, error) {
 		return nil, err
 	}
 	sample["events_rate"] = float64(want) / sample["time_s"]
-	return sample, nil
-}
-
-func stalledWatchers(r *Round) (report.Sample, error) {
-	const keys = 1000
-	name := func(i int) string { return smallKey(i % keys) }
-	without, err := r.putLoad(keys)
-	if err != nil {
-		return nil, err
-	}
-	reading, err := r.Watch(9, 10, 100, load.WideWindow, 0, name)
-	if err != nil {
-		return nil, err
-	}
-	defer reading.Close()
-	stalled, err := r.Watch(10, 1, 100, load.DefaultWindow, 0, name)
-	if err != nil {
-		return nil, err
-	}
-	defer stalled.Close()
-	stalled.Pause()
-	before, err := r.cluster.Usage()
-	if err != nil {
-		return nil, err
-	}
-	sample, err := r.putLoad(keys)
-	if err != nil {
-		return nil, err
-	}
-	if err := reading.Await(r.ctx, int64(9*r.watchedPuts()), watchTimeout); err != nil {
-		return nil, fmt.Errorf("the watchers that read: %w", err)
-	}
-	sample["put_kept"] = sample["rate"] / without["rate"]
-	sample["extra_mib"] = sample["peak_mib"] - mib(before.ResidentByte)
 	return sample, nil
 }

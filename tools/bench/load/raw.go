@@ -32,9 +32,8 @@ type Raw struct {
 	streams map[uint32]*RawStream
 	nextID  uint32
 
-	paused  chan struct{} // closed: the reader reads no more
-	unacked int           // bytes read since the connection's last window update
-	failed  error         // set before done is closed
+	unacked int   // bytes read since the connection's last window update
+	failed  error // set before done is closed
 	done    chan struct{}
 }
 
@@ -66,7 +65,7 @@ func DialRaw(who Credentials, endpoint string, window int) (*Raw, error) {
 	scheme, _, _ := strings.Cut(endpoint, "://")
 	r := &Raw{
 		conn: conn, window: window, scheme: scheme, streams: map[uint32]*RawStream{}, nextID: 1,
-		paused: make(chan struct{}), done: make(chan struct{}),
+		done: make(chan struct{}),
 	}
 	r.framer = http2.NewFramer(conn, bufio.NewReaderSize(conn, min(window, 256<<10)))
 	r.framer.SetReuseFrames()
@@ -96,19 +95,7 @@ func DialRaw(who Credentials, endpoint string, window int) (*Raw, error) {
 // Close ends the connection and waits for its reader.
 func (r *Raw) Close() {
 	r.conn.Close()
-	r.Pause()
 	<-r.done
-}
-
-// Pause makes the reader stop reading for good, like a client that hangs.
-func (r *Raw) Pause() {
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	select {
-	case <-r.paused:
-	default:
-		close(r.paused)
-	}
 }
 
 // Open begins a call. The reader calls field for each top-level field of each message, and end after each message.
@@ -205,11 +192,6 @@ func (r *Raw) read() {
 
 func (r *Raw) readFrames() error {
 	for {
-		select {
-		case <-r.paused:
-			return errors.New("raw: paused")
-		default:
-		}
 		frame, err := r.framer.ReadFrame()
 		if err != nil {
 			return err

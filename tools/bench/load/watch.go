@@ -199,13 +199,6 @@ func (w *Watchers) Times() [][]time.Time {
 	return all
 }
 
-// Pause makes all connections stop reading.
-func (w *Watchers) Pause() {
-	for _, raw := range w.raws {
-		raw.Pause()
-	}
-}
-
 // Close ends all connections. A second call does nothing.
 func (w *Watchers) Close() {
 	for _, raw := range w.raws {

@@ -48,8 +48,13 @@ var publishedRows = []publishedRow{
 }
 
 // PublishedWorkloads returns the ids of the workloads on the page.
-func PublishedWorkloads() (ids []string) {
-	for _, row := range publishedRows {
+func PublishedWorkloads() []string { return workloadsOf(publishedRows) }
+
+// ScaleWorkloads returns the ids of the workloads that the page has only if they were measured by name.
+func ScaleWorkloads() []string { return workloadsOf(scaleRows) }
+
+func workloadsOf(rows []publishedRow) (ids []string) {
+	for _, row := range rows {
 		ids = append(ids, row.workload)
 	}
 	return distinct(ids)
