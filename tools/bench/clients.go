@@ -44,12 +44,22 @@ type pool struct {
 
 // withPool connects this many clients to the endpoints, or to all members, for the duration of f.
 func (r *Round) withPool(clients int, f func(*pool) (report.Sample, error), endpoints ...string) (report.Sample, error) {
+	return r.withConnections(clients, func(int) []string { return endpoints }, f)
+}
+
+// withSpreadPool is like withPool, but each connection has only one member, in rotation.
+func (r *Round) withSpreadPool(clients int, f func(*pool) (report.Sample, error)) (report.Sample, error) {
+	all := r.endpoints()
+	return r.withConnections(clients, func(conn int) []string { return []string{all[conn%len(all)]} }, f)
+}
+
+func (r *Round) withConnections(clients int, endpoints func(conn int) []string, f func(*pool) (report.Sample, error)) (report.Sample, error) {
 	ctx, cancel := context.WithTimeout(r.ctx, phaseTimeout)
 	defer cancel()
 	p := &pool{ctx: ctx}
 	conns := make([]*clientv3.Client, connsFor(clients))
 	for i := range conns {
-		conn, err := r.Client(endpoints...)
+		conn, err := r.Client(endpoints(i)...)
 		if err != nil {
 			return nil, err
 		}

@@ -152,14 +152,17 @@ func putAmong(keys int) request {
 func ranges(consistency string, clients, total, rate int) smallLoad {
 	kind := map[string]string{"l": "linearizable", "s": "serializable"}[consistency]
 	options := map[string][]clientv3.OpOption{"s": {clientv3.WithSerializable()}}[consistency]
-	get := func(ctx context.Context, c *client, _ int) error {
+	return smallLoad{fmt.Sprintf("range-%s-%d", consistency, clients), kind + " range of one key", getOne(options...), clients, total, rate}
+}
+
+func getOne(options ...clientv3.OpOption) request {
+	return func(ctx context.Context, c *client, _ int) error {
 		response, err := c.Get(ctx, rangeKey, options...)
 		if err == nil && len(response.Kvs) != 1 {
 			return fmt.Errorf("a range of one key returned %d", len(response.Kvs))
 		}
 		return err
 	}
-	return smallLoad{fmt.Sprintf("range-%s-%d", consistency, clients), kind + " range of one key", get, clients, total, rate}
 }
 
 func txnPut(ctx context.Context, c *client, _ int) error {

@@ -9,8 +9,6 @@ import (
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 
-	"rusd/tools/bench/load"
-	"rusd/tools/bench/proc"
 	"rusd/tools/bench/report"
 )
 
@@ -40,7 +38,7 @@ func overloads() (all []Scenario) {
 			for i, disk := range []string{"fast", "slow"} {
 				id, delay := fmt.Sprintf("overload-%dm-%s-%s", members, o.name, disk), time.Duration(i)*slowSync
 				all = append(all, Scenario{ID: id, Members: members, ByName: true, SyncDelay: delay, Flags: []string{largeQuota}, Workloads: []Workload{{
-					ID: id, Title: fmt.Sprintf("puts of %s B at ten times the peak rate, cluster of %d, syncs delayed by %v", report.Count(o.valueBytes), members, delay),
+					ID: id, Title: fmt.Sprintf("puts of %s B at up to ten times the peak rate, cluster of %d, syncs delayed by %v", report.Count(o.valueBytes), members, delay),
 					Note: "The baseline is the peak rate of writers that wait for each response. Less than ten times is offered if the client lacks CPU, or at " +
 						report.Count(o.inFlightMax) + " open requests.",
 					Run: func(r *Round) (report.Sample, error) {
@@ -174,38 +172,4 @@ func (o overload) run(r *Round, p *pool) (report.Sample, error) {
 	}
 	sample["elections"], sample["peak_mib"] = float64(left.RaftTerm)-float64(lease.RaftTerm), mib(usage.PeakBytes)
 	return sample, r.cluster.Check()
-}
-
-// saturation measures the leader alone, since its CPU limits a cluster.
-func saturation() Scenario {
-	return Scenario{ID: "saturation", Members: 3, Workloads: []Workload{{
-		ID: "saturated-leader", Title: "the leader's CPU for puts of 1 KiB, 3 members, 1,000 in flight", Note: "All clients connect to the leader.", Run: saturateLeader,
-	}}}
-}
-
-func saturateLeader(r *Round) (report.Sample, error) {
-	leader, err := r.leader()
-	if err != nil {
-		return nil, err
-	}
-	n := r.N(150000, 1)
-	return r.withPool(min(1000, n), func(p *pool) (report.Sample, error) {
-		before, err := proc.ReadUsage(leader.Proc.Pid())
-		if err != nil {
-			return nil, err
-		}
-		if err := p.run(n, nil, func(ctx context.Context, c *client, _ int) error {
-			ctx, cancel := context.WithTimeout(ctx, load.CallTimeout)
-			defer cancel()
-			_, err := c.Put(ctx, millionName(c.choose(n)), c.value(1024))
-			return err
-		}); err != nil {
-			return nil, err
-		}
-		after, err := proc.ReadUsage(leader.Proc.Pid())
-		if now, _ := r.leader(); now != leader {
-			return nil, fmt.Errorf("the leader changed during the load")
-		}
-		return report.Sample{"rate": p.rate(), "cpu_ms": 1000 * ms(after.CPU-before.CPU) / float64(n)}, err
-	}, leader.ClientURL)
 }

@@ -131,8 +131,18 @@ func (r *Round) Cost(f func() (ops float64, err error)) (report.Sample, error) {
 		"peak_mib":  mib(after.PeakBytes),
 		"written_b": float64(after.WrittenBytes-before.WrittenBytes) / ops,
 	}
-	if threadsBefore != nil {
-		cost["thread_us"] = 1000 * ms(r.threadTimes().Busiest(threadsBefore, frontThreads)) / ops
+	for member, after := range r.threadTimes() {
+		before, known := threadsBefore[member]
+		if !known {
+			continue
+		}
+		perOperation := func(metric string, used time.Duration) { cost[metric] = max(cost[metric], 1000*ms(used)/ops) }
+		perOperation("thread_us", after.Busiest(before, frontThreads))
+		for metric, name := range serialStages {
+			if used, exists := after[name]; exists {
+				perOperation(metric, used-before[name])
+			}
+		}
 	}
 	return cost, nil
 }
@@ -140,12 +150,18 @@ func (r *Round) Cost(f func() (ops float64, err error)) (report.Sample, error) {
 // frontThreads is the name of the threads with which rusd serves clients. There is one for each core, so they set no limit on a larger machine.
 const frontThreads = "front"
 
-// threadTimes returns the per-thread CPU time of a single rusd, and nil otherwise: goroutines migrate between threads.
-func (r *Round) threadTimes() proc.ThreadTimes {
-	if members := r.cluster.Members; r.server.Name != "etcd" && len(members) == 1 && members[0].Proc != nil {
-		return proc.ReadThreadTimes(members[0].Proc.Pid())
+// serialStages maps a metric to the name of its threads. All threads of one name count as one stage, even if some of their work is parallel.
+var serialStages = map[string]string{"consensus_us": "consensus", "writer_us": "rusd-writer"}
+
+// threadTimes returns the CPU time of the threads of each rusd process. It is empty for etcd, whose goroutines migrate between threads.
+func (r *Round) threadTimes() map[*proc.Process]proc.ThreadTimes {
+	times := map[*proc.Process]proc.ThreadTimes{}
+	for _, m := range r.cluster.Members {
+		if r.server.Name != "etcd" && m.Proc != nil {
+			times[m.Proc] = proc.ReadThreadTimes(m.Proc.Pid())
+		}
 	}
-	return nil
+	return times
 }
 
 func mib(bytes int64) float64 { return float64(bytes) / (1 << 20) }

@@ -1,11 +1,14 @@
 package main
 
-import "strings"
+import (
+	"slices"
+	"strings"
+)
 
 // scenarios returns all scenarios in the order of the report.
 func scenarios() []Scenario {
-	return append(append(kubernetes(), overloads()...),
-		incompressible(), idleMembers(), oneMember(), threeMembers(), idleConnections(),
+	return append(slices.Concat(kubernetes(), overloads(), saturatedMembers()),
+		incompressible(), idleMembers(), oneMember(), threeMembers(), sharedConnection(), idleConnections(),
 		emptyStart(), smallStore(), usualStore(), million(), space(), failover(3, 3), failover(5, 2),
 		watching(), leasing(), joining(), overTLS(), withUsers(), loggingIn(), backingUp(), auditing(), converting(), atScale(),
 		saturation(), manySmallKeys(), uncachedUpdates(), largeStore(),
@@ -18,7 +21,7 @@ const (
 	// The compiler optimizes for size what these do not run.
 	trainedWorkloads = quickWorkloads + ",k8s-1m,k8s-steady,k8s-burst,k8s-3m,incompressible,tls-put-64,auth-range-l-64," +
 		"lease-expiry,watch-catch-up,fill,restart,list-whole,list-stream,list-pages,snapshot-save,snapshot-restore,compact,join"
-	smokeWorkloads = "k8s-1m,incompressible,idle-connections,put-polite,put-64,range-l-64-cost," +
+	smokeWorkloads = "k8s-1m,incompressible,idle-connections,put-polite,put-64,range-l-64-cost,saturated-get,shared-connection," +
 		"txn-mixed,usual-lists,restart,list,tls-put-64,auth-put-64,overload-1m-small-fast,keys-compact,keys-list-50,large-load"
 )
 

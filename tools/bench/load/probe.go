@@ -103,7 +103,7 @@ func ProbeMain(args []string) int {
 		return 1
 	}
 	fmt.Print(".")
-	seen := pacedCalls(ctx, *pace, call)
+	seen := PacedCalls(ctx, *pace, call)
 	if err := json.NewEncoder(os.Stdout).Encode(seen); err != nil {
 		return 1
 	}
@@ -126,8 +126,8 @@ func caller(client *clientv3.Client, op string) func(context.Context, int) error
 // probesAtOnce limits the calls in flight, so that a server that has stalled isn't flooded when it goes on.
 const probesAtOnce = 64
 
-// pacedCalls makes one call per pace until ctx ends. A slow call doesn't delay the calls that are due after it.
-func pacedCalls(ctx context.Context, pace time.Duration, call func(context.Context, int) error) Probed {
+// PacedCalls makes one call per pace until ctx ends. A slow call doesn't delay the calls that are due after it.
+func PacedCalls(ctx context.Context, pace time.Duration, call func(context.Context, int) error) Probed {
 	var mu sync.Mutex
 	var seen Probed
 	var times []float64

@@ -40,6 +40,8 @@ const (
 	Tenth = "tenth"
 	// growthMax is how many times as long an operation may take with ten times the data.
 	growthMax = 12
+	// serialStageGoalUs is the CPU time for each put at which a stage saturates with 250,000 puts a second.
+	serialStageGoalUs = 4
 )
 
 // baselines says what each kind of ratio divides by. An asterisk stands for the target's metric.
@@ -81,6 +83,7 @@ func targets() []Target {
 		atMost("disk_mib", 1.0, id+"-compact")
 		atMost("anon_mib", 1.0, id+"-list", id+"-pages")
 	}
+	atMost("cpu_s", 1.0, "k8s-1m-list")
 	atMost("replicated_b", 0.2, "k8s-3m-load")
 	atMost("written_b", 0.3, "k8s-1m-load", "k8s-steady-load", "k8s-burst-load", "k8s-3m-load", "k8s-no-prev-load")
 	atMost("written_b", 1.0, "k8s-encrypted-load")
@@ -88,11 +91,12 @@ func targets() []Target {
 	atMost("peak_disk_mib", 1.0, "k8s-encrypted-load")
 	own("disk_per_live", 0.5, "k8s-1m-compact")
 	own("peak_per_live", 2.5, "incompressible")
-	atMost("idle_cpu_ms", 0.7, "idle-members")
+	atMost("idle_cpu_ms", 0.4, "idle-members")
 	atMost("idle_cpu_ms", 1.0, "idle-connections")
 	own("closed", 0, "idle-connections")
 
 	atMost("p50_ms", 0.8, "put-polite")
+	all = append(all, Target{"put-polite", "p50_ms", false, 1, RatioToBefore})
 	atMost("p99_ms", 0.8, "put-polite")
 	atMost("written_b", 0.8, "put-polite")
 	atLeast("rate", 1.8, "put-64", "put-1000", "3m-put-64")
@@ -102,8 +106,13 @@ func targets() []Target {
 	for w, cpu := range map[string]float64{"put-64-cost": 0.41, "range-l-64-cost": 0.3} {
 		all = append(all, Target{w, "cpu_ms", false, cpu, RatioToEtcd}, Target{w, "cpu_ms", false, 1, RatioToBefore})
 	}
-	atMost("peak_mib", 1.0, "put-64", "put-1000", "3m-put-64", "small-store")
-	own("thread_us", 5, "put-1000")
+	atMost("peak_mib", 1.0, "put-64", "put-64-cost", "put-1000", "3m-put-64", "small-store")
+	atMost("cpu_ms", 0.3, "saturated-put", "saturated-3m-put")
+	atMost("cpu_ms", 1.0, "saturated-3m-random")
+	atMost("cpu_ms", 0.23, "saturated-get")
+	own("thread_us", serialStageGoalUs, "saturated-put")
+	atMost("get_p99_ms", 1.0, "shared-large-puts", "shared-lists")
+	atMost("put_p99_ms", 1.0, "shared-large-puts", "shared-lists")
 	own("thread_us", 1, "range-l-1000")
 	atMost("p99_ms", 0.7, "put-1", "put-64", "put-1000")
 	atLeast("rate", 1.4, "range-l-64", "range-l-1000")
@@ -182,6 +191,7 @@ func targets() []Target {
 			own("expired", 0, w)
 		}
 	}
+	atLeast("plain_rate", 1, "overload-1m-large-slow")
 	own("read_b", 256+16<<10, "keys-get")
 	for _, w := range []string{"keys-list", "keys-list-50", "keys-compact"} {
 		all = append(all, Target{w, "cpu_ms", false, 2, RatioToTenth}, Target{w, "read_b", false, 2, RatioToTenth})
