@@ -215,9 +215,14 @@ bench: build ## etcd and rusd side by side, with targets: ONLY=k8s,put ROUNDS=3 
 	$(bench_tools)
 	tools/bin/bench -rounds $(ROUNDS) -only "$(ONLY)" $(bench_flags)
 
-bench-publish: build # measure and write docs/benchmarks.md and the README's figures, in about 14 minutes on a quiet machine; ONLY= measures some rows again
+# The packaged binary is not built here, because that takes up to half an hour. It has a profile beside it unless it was built without.
+packaged = target/package/$(if $(filter aarch64 arm64,$(shell uname -m)),arm64,amd64)/rusd
+published_build = $(or $(BUILD),$(if $(RUSD),,packaged$(if $(wildcard $(packaged).profdata),,-no-pgo)))
+published_cargo = $(or $(CARGO_RUSD),$(if $(RUSD),,target/release/rusd))
+bench-publish: $(if $(RUSD)$(CARGO_RUSD),,build) # measure the binary of scripts/package-build.sh, or RUSD=path with BUILD=packaged, packaged-no-pgo or cargo, and write docs/benchmarks.md and the README's figures; CARGO_RUSD=path is the cargo build beside it; ONLY= measures some rows again
 	$(bench_tools)
-	tools/bin/bench -publish -rounds $(ROUNDS) -only "$(ONLY)" $(bench_flags)
+	tools/bin/bench -publish -rusd $(or $(RUSD),$(packaged)) -build "$(published_build)" -cargo "$(published_cargo)" \
+		-rounds $(ROUNDS) -only "$(ONLY)" $(bench_flags)
 
 bench-scale: build # each operation with PODS=150000 may take 12 times as long as with a tenth; ONLY=keys,large,uncached,overload selects others, RUSD_ONLY=1 omits etcd, BUMP=1 starts beyond revision 2^32
 	$(bench_tools)

@@ -3,6 +3,8 @@ package main
 import (
 	"context"
 	"errors"
+	"os"
+	"path/filepath"
 	"slices"
 	"strings"
 	"testing"
@@ -161,6 +163,29 @@ func TestBackupRunsOnRusdAndNeedsMinIO(t *testing.T) {
 	}
 	if measured := env.Run(t.Context(), backingUp()); len(measured) != 0 {
 		t.Errorf("%d workloads without MinIO", len(measured))
+	}
+}
+
+func TestACargoBuildRunsOnlyWhereItIsCompared(t *testing.T) {
+	env := &Env{Servers: []proc.Server{{Name: "etcd"}, {Name: "rusd"}}, Cargo: "another"}
+	if with, without := len(env.groups(Scenario{WithCargo: true}, 0)), len(env.groups(Scenario{}, 0)); with != 3 || without != 2 {
+		t.Errorf("%d and %d turns", with, without)
+	}
+}
+
+func TestACargoBuildMustHaveTheSameCommit(t *testing.T) {
+	binary := func(commit string) string {
+		path := filepath.Join(t.TempDir(), "rusd")
+		script := "#!/bin/sh\necho 'Git SHA: " + commit + "\nrusd Version: 1.0.0\nBuild: x86_64-unknown-linux-gnu, optimized'\n"
+		if err := os.WriteFile(path, []byte(script), 0o755); err != nil {
+			t.Fatal(err)
+		}
+		return path
+	}
+	for commit, ok := range map[string]bool{"aaa": true, "bbb": false} {
+		if _, err := (options{rusd: binary("aaa"), cargo: binary(commit)}).checkBuilds(); (err == nil) != ok {
+			t.Errorf("%s: %v", commit, err)
+		}
 	}
 }
 

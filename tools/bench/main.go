@@ -1,7 +1,7 @@
 // Command bench measures etcd and rusd with the same flags on the same machine. For costs, they run at the same time at one fixed rate.
 //
 // It starts real processes with fresh data directories on a real disk, and reads their resource usage from /proc. It prints one table per
-// workload, with the targets. With -publish it writes docs/benchmarks.md, a JSON file with all rounds, and the README's summary.
+// workload, with the targets. With -publish it writes docs/benchmarks.md, a JSON file with all rounds, a chart and the README's summary.
 package main
 
 import (
@@ -35,11 +35,11 @@ func main() {
 }
 
 type options struct {
-	etcd, rusd, before, minio, dir, out, reasons, only, micro, launcher string
-	rounds, pods, keys                                                  int
-	seed                                                                uint64
-	scale, encrypted                                                    float64
-	list, render, publish, quick, smoke, train, rusdOnly, bumpRevision  bool
+	etcd, rusd, before, cargo, build, minio, dir, out, reasons, only, micro, launcher string
+	rounds, pods, keys                                                                int
+	seed                                                                              uint64
+	scale, encrypted                                                                  float64
+	list, render, publish, quick, smoke, train, rusdOnly, bumpRevision                bool
 }
 
 func parse(args []string) (options, error) {
@@ -48,11 +48,13 @@ func parse(args []string) (options, error) {
 	f.StringVar(&o.etcd, "etcd", "tools/bin/etcd", "etcd binary to compare with")
 	f.StringVar(&o.rusd, "rusd", "target/release/rusd", "rusd binary to measure")
 	f.StringVar(&o.before, "before", "", "an earlier rusd binary to measure in the same rounds")
+	f.StringVar(&o.cargo, "cargo", "", "a cargo build of the same commit as a packaged -rusd, which -publish compares with it at saturation")
+	f.StringVar(&o.build, "build", "", "how -rusd was built, for -publish: packaged, packaged-no-pgo or cargo")
 	f.BoolVar(&o.rusdOnly, "rusd-only", false, "do not run etcd")
 	f.StringVar(&o.minio, "minio", "tools/bin/minio", "S3 server for the backup scenario, which is skipped without it")
 	f.StringVar(&o.dir, "dir", "target/bench", "parent of the data directories; must be on a real disk")
 	f.BoolVar(&o.publish, "publish", false, "run the published workloads and write the page; with -only, measure some of them again")
-	f.StringVar(&o.out, "out", "docs", "directory of benchmarks.{json,md}, for -publish and -render; README.md is in its parent")
+	f.StringVar(&o.out, "out", "docs", "directory of benchmarks.{json,md,svg}, for -publish and -render; README.md is in its parent")
 	f.StringVar(&o.reasons, "reasons", "tools/bench/missed.json", "file that explains missed targets")
 	f.StringVar(&o.only, "only", "", "comma-separated scenarios, workloads or name prefixes; empty: all except scale, keys, large, uncached and overload")
 	f.IntVar(&o.rounds, "rounds", 3, "rounds per server")
@@ -109,9 +111,12 @@ func parse(args []string) (options, error) {
 	return o, nil
 }
 
-// makeCommand returns the command that repeats a published run. The page names an earlier rusd by its commit, not by its path.
+// makeCommand returns the command that repeats a published run. The page names each binary by its commit, not by its path.
 func (o options) makeCommand() string {
 	command := "make bench-publish"
+	if o.build == report.Cargo {
+		command += " RUSD=... BUILD=cargo"
+	}
 	for _, setting := range []string{"ONLY=" + o.only, fmt.Sprint("ROUNDS=", o.rounds), fmt.Sprint("SEED=", o.seed), fmt.Sprint("PODS=", o.pods), fmt.Sprint("KEYS=", o.keys)} {
 		if !slices.Contains([]string{"ONLY=", "ROUNDS=3", "SEED=1", "PODS=0", fmt.Sprint("KEYS=", manyKeys)}, setting) {
 			command += " " + setting
@@ -226,8 +231,12 @@ func newEnv(o options, only []string) (*Env, error) {
 	for i, server := range servers {
 		servers[i].Launcher = o.launcher
 		if _, err := os.Stat(server.Bin); err != nil {
-			return nil, fmt.Errorf("%w (make bench builds it)", err)
+			return nil, fmt.Errorf("%w (make bench builds it, and scripts/package-build.sh the packaged binary)", err)
 		}
+	}
+	build, err := o.checkBuilds()
+	if err != nil {
+		return nil, err
 	}
 	if err := os.MkdirAll(o.dir, 0o755); err != nil {
 		return nil, err
@@ -246,11 +255,11 @@ func newEnv(o options, only []string) (*Env, error) {
 	}
 	stamp := report.Workload{
 		Date: time.Now().UTC().Format("2006-01-02 15:04 MST"), Command: o.makeCommand(), Machine: report.ThisMachine(),
-		Etcd: versionOf("etcd", o.etcd), Before: versionOf("rusd", o.before), Rusd: versionOf("rusd", o.rusd),
+		Etcd: versionOf("etcd", o.etcd), Before: versionOf("rusd", o.before), Rusd: versionOf("rusd", o.rusd), Build: build,
 	}
 	stamp.Machine.SyncMs, stamp.Machine.Disk = ms(sync), proc.Disk(dir)
 	return &Env{
-		Servers: servers, Publish: o.publish, Train: o.train, Keys: o.keys,
+		Servers: servers, Cargo: o.cargo, Publish: o.publish, Train: o.train, Keys: o.keys,
 		MinIO: o.minio, Self: self, Dir: dir, Rounds: o.rounds, Scale: o.scale, Only: only, Stamp: stamp, Reasons: reasons,
 		Etcdutl: filepath.Join(filepath.Dir(o.etcd), "etcdutl"), Seed: o.seed, Pods: o.pods, Encrypted: o.encrypted, BumpRevision: o.bumpRevision,
 	}, nil
@@ -267,14 +276,37 @@ func removeStaleRuns(dir string) {
 	}
 }
 
-// versionOf returns the version from the output of --version. rusd's includes its commit, with a plus for uncommitted changes.
-func versionOf(name, bin string) string {
+// checkBuilds returns the kind of build to publish. A cargo build is comparable only with a packaged binary of the same commit.
+func (o options) checkBuilds() (report.Build, error) {
+	if o.cargo != "" {
+		// Only a cargo build reports uncommitted changes, and the published pages are such changes.
+		commit := func(bin string) string { return strings.ReplaceAll(versionOf("rusd", bin), "+", "") }
+		if commit(o.cargo) != commit(o.rusd) {
+			return report.Build{}, fmt.Errorf("%s is rusd %q, but %s is %q", o.cargo, commit(o.cargo), o.rusd, commit(o.rusd))
+		}
+		if _, err := report.NewBuild(report.Cargo, versionFields(o.cargo)("Build")); err != nil {
+			return report.Build{}, fmt.Errorf("%s: %w", o.cargo, err)
+		}
+	}
+	if !o.publish {
+		return report.Build{}, nil
+	}
+	return report.NewBuild(o.build, versionFields(o.rusd)("Build"))
+}
+
+// versionFields returns a function that looks up a line in the output of --version.
+func versionFields(bin string) func(label string) string {
 	out, _ := exec.Command(bin, "--version").Output() // a server that is not measured may be missing
-	field := func(label string) string {
+	return func(label string) string {
 		_, rest, _ := strings.Cut(string(out), label+": ")
 		value, _, _ := strings.Cut(rest, "\n")
 		return value
 	}
+}
+
+// versionOf returns the version from the output of --version. rusd's includes its commit, with a plus for uncommitted changes.
+func versionOf(name, bin string) string {
+	field := versionFields(bin)
 	version, commit := field(name+" Version"), field("Git SHA")
 	if name == "etcd" || version == "" {
 		return version

@@ -16,6 +16,7 @@ import (
 // Env holds the options of a run.
 type Env struct {
 	Servers []proc.Server // etcd is first, because ratios refer to it
+	Cargo   string        // a cargo build of rusd, or empty
 	Etcdutl string        // restores etcd's snapshots
 	MinIO   string        // the object store for continuous backup
 	Self    string        // this binary, for helper processes
@@ -103,6 +104,9 @@ func (env *Env) groups(s Scenario, round int) [][]proc.Server {
 	if s.Growth {
 		servers = append(servers, proc.Server{Name: report.Tenth, Bin: rusd.Bin, Launcher: rusd.Launcher})
 	}
+	if s.WithCargo && env.Cargo != "" {
+		servers = append(servers, proc.Server{Name: report.Cargo, Bin: env.Cargo, Launcher: rusd.Launcher})
+	}
 	if round%2 == 1 {
 		slices.Reverse(servers)
 	}
@@ -147,7 +151,7 @@ func (env *Env) runScenario(ctx context.Context, s Scenario, workloads map[strin
 			failed := func(servers ...string) bool {
 				return slices.ContainsFunc(outcomes, func(o outcome) bool { return o.err != nil && slices.Contains(servers, o.server) })
 			}
-			if failed("etcd", "before") && !failed("rusd") && ctx.Err() == nil {
+			if failed("etcd", "before", report.Cargo) && !failed("rusd") && ctx.Err() == nil {
 				env.logf("%s: repeating the round, since a server other than rusd failed", s.ID)
 				outcomes = env.runGroup(ctx, s, group, round, seeds)
 			}

@@ -22,11 +22,11 @@ func saturatedMembers() []Scenario {
 	const suffix = ", 1,000 clients on 99 connections: costs at saturation"
 	const spread = "Each member has a third of the connections."
 	return []Scenario{
-		{ID: "saturated-1m", Members: 1, Setup: warmUp, Workloads: []Workload{
+		{ID: "saturated-1m", Members: 1, WithCargo: true, Setup: warmUp, Workloads: []Workload{
 			{ID: "saturated-put", Title: "put one value of 256 B" + suffix, Run: saturate(saturatingRequests, putInOrder(oneValue(valueSize)))},
 			{ID: "saturated-get", Title: "linearizable range of one key" + suffix, Run: saturate(saturatingRequests, getOne())},
 		}},
-		{ID: "saturated-3m", Members: 3, Setup: warmUp, Workloads: []Workload{{
+		{ID: "saturated-3m", Members: 3, WithCargo: true, Setup: warmUp, Workloads: []Workload{{
 			ID: "saturated-3m-put", Title: "put one value of 1 KiB, 3 members" + suffix, Note: spread,
 			Run: saturate(saturatingRequests, putInOrder(oneValue(1024))),
 		}}},

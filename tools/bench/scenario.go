@@ -28,6 +28,7 @@ type Scenario struct {
 	ByName     bool          // runs only if it is selected by name
 	SyncDelay  time.Duration // added to each sync of the servers
 	RusdOnly   bool          // etcd has no such feature; the workloads measure their own baseline
+	WithCargo  bool          // a cargo build also runs, if one is given
 	NeedsMinIO bool          // is skipped without it
 	Prepare    func(*Round) error
 	Setup      func(*Round) error

@@ -21,7 +21,7 @@ import (
 
 // Server is the binary that is measured.
 type Server struct {
-	Name     string // "etcd", "rusd", "before" for an earlier build of rusd, or "tenth" for rusd with a tenth of the data
+	Name     string // "etcd", "rusd", "before" for an earlier build of rusd, "cargo" for a cargo build, or "tenth" for rusd with a tenth of the data
 	Bin      string
 	Launcher string // a command that precedes Bin, split at spaces
 }

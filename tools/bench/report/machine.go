@@ -39,7 +39,15 @@ func ThisMachine() Machine {
 
 // Place returns the description in one line, without values that differ from run to run.
 func (m Machine) Place() string {
-	return fmt.Sprintf("%d x %s, %.0f GiB, %s", m.Cores, m.CPU, m.MemGiB, m.Disk)
+	return fmt.Sprintf("%s, %.0f GiB, %s", m.Processor(), m.MemGiB, m.Disk)
+}
+
+// Processor names the cores that the measurement could use.
+func (m Machine) Processor() string {
+	if m.Cores == 1 {
+		return "1 core of " + m.CPU
+	}
+	return fmt.Sprintf("%d cores of %s", m.Cores, m.CPU)
 }
 
 func lineOf(path, name string) string {

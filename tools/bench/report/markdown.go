@@ -43,12 +43,16 @@ var publishedRows = []publishedRow{
 	{"put-64-cost", "cpu_ms", "CPU per 1,000 small puts, 64 clients", false},
 	{"put-64-cost", "peak_mib", "peak resident memory under small puts", false},
 	{"range-l-64-cost", "cpu_ms", "CPU per 1,000 linearizable reads, 64 clients", false},
+	{"saturated-put", "cpu_ms", "CPU per 1,000 puts of one 256 B value, 1,000 clients", true},
+	{"saturated-3m-put", "cpu_ms", "CPU per 1,000 puts of one 1 KiB value, 3 members, 1,000 clients", false},
+	{"saturated-3m-random", "cpu_ms", "CPU per 1,000 puts of random 1 KiB values, 3 members, 1,000 clients", false},
+	{"saturated-get", "cpu_ms", "CPU per 1,000 linearizable reads, 1,000 clients", false},
 	{"3m-put-64", "rate", "throughput of small puts, 3 members, 64 clients", true},
 	{"3m-range-l-64", "rate", "throughput of linearizable reads, 3 members, 64 clients", true},
 }
 
 // PublishedWorkloads returns the ids of the workloads on the page.
-func PublishedWorkloads() []string { return workloadsOf(publishedRows) }
+func PublishedWorkloads() []string { return workloadsOf(slices.Concat(publishedRows, sharedRows)) }
 
 // ScaleWorkloads returns the ids of the workloads that the page has only if they were measured by name.
 func ScaleWorkloads() []string { return workloadsOf(scaleRows) }
@@ -64,9 +68,11 @@ func distinct(all []string) []string { return slices.Compact(slices.Sorted(slice
 
 const pageFormat = `# Benchmarks
 
-The servers ran at the same time on one machine, with the same flags and fresh data directories on a real disk. The load generator
+The servers ran in the same rounds on one machine, with the same flags and fresh data directories on a real disk. The load generator
 shared their cores. [Performance](performance.md#how-to-measure) describes the method and the workloads. This page is generated from
 [benchmarks.json](benchmarks.json), which has every round and more metrics; do not edit it.
+
+%s
 
 | rusd | earlier rusd | etcd | machine | date | command |
 |---|---|---|---|---|---|
@@ -74,64 +80,90 @@ shared their cores. [Performance](performance.md#how-to-measure) describes the m
 - Figures are medians. Ratios are taken within each round, and followed by their range. Lower is better, except for throughput.
 - A figure **varies**, and is withheld, if its highest round is more than %.0f %% above its lowest.
 - A **loss** is a row whose median ratio is worse than etcd, even if it varies.
-- The load names the rate that both servers reached.
+- The load names the rate that both servers reached. With 1,000 clients, each server runs alone and as fast as it can.
+- CPU is summed over the members. Puts of **one value** repeat it, as etcd's ` + "`benchmark`" + ` does, and rusd compresses such batches.
 
 | measure | load | etcd | rusd | rusd / etcd | earlier rusd / etcd | workload | rounds |
 |---|---|---:|---:|---|---|---|---:|
 %s`
 
-const summaryFormat = `Measured beside etcd %s on one machine (%s), which also ran the load generator.
-Lower is better, except for throughput.
+// documents are the texts that the results are rendered to.
+type documents struct {
+	page, summary string
+	chart         string   // empty without figures
+	again         []string // workloads that are missing, or have a ratio that varies
+}
 
-| measure | load | rusd / etcd (range of the rounds) |
-|---|---|---|
-%s`
+// comparison is a published ratio to etcd.
+type comparison struct {
+	title    string
+	workload *Workload
+	metric   Metric
+	ratio    Ratio
+	text     string // as the page shows it
+	headline bool
+}
 
-// markdown renders the page and the README's summary, and returns the workloads that are missing or have a ratio that varies.
-func markdown(r *Results) (page, summary string, again []string) {
-	var rows, headlines, worst string
-	var worstFactor float64
-	var runs []string
-	summary = "No figures are published for this version.\n"
+// compare returns the comparison for a row, and false if a server lacks its values.
+func (row publishedRow) compare(w *Workload) (comparison, bool) {
+	ratio, ok := Ratios(w.Values("etcd", row.metric), w.Values("rusd", row.metric))
+	c := comparison{title: row.title, workload: w, metric: MetricOf(row.metric), ratio: ratio, text: "-"}
+	if ok {
+		c.text = ratio.String()
+	}
+	return c, ok
+}
+
+func (c comparison) isLoss() bool { return c.text != "-" && isLoss(c.ratio, c.metric) }
+
+func (c comparison) result() string {
+	if c.isLoss() {
+		return c.text + ", **loss**"
+	}
+	return c.text
+}
+
+func markdown(r *Results) documents {
+	var rows strings.Builder
+	var compared []comparison
+	var again []string
 	for _, row := range publishedRows {
 		w, metric := r.Workloads[row.workload], MetricOf(row.metric)
 		if w == nil {
-			rows += fmt.Sprintf("| %s (%s) | | | | not measured | | `%s` | 0 |\n", row.title, metric.Unit, row.workload)
-			again = append(again, row.workload)
+			fmt.Fprintf(&rows, "| %s (%s) | | | | not measured | | `%s` | 0 |\n", row.title, metric.Unit, row.workload)
 			continue
 		}
 		etcd, rusd := w.Values("etcd", row.metric), w.Values("rusd", row.metric)
-		result := repeatedRatio(etcd, rusd)
-		if result == varies {
+		c, ok := row.compare(w)
+		if c.text = repeatedRatio(etcd, rusd); c.text == varies {
 			again = append(again, row.workload)
 		}
-		ratio, _ := Ratios(etcd, rusd)
-		loss := isLoss(ratio, metric)
-		if loss {
-			result += ", **loss**"
+		if ok {
+			c.headline = row.headline && c.text != varies
+			compared = append(compared, c)
 		}
-		line := fmt.Sprintf("| %s | %s | %s |\n", row.title, w.load(), result)
-		if row.headline && result != varies {
-			headlines += line
-		}
-		if factor := max(ratio.Median, 1/ratio.Median); loss && factor > worstFactor {
-			worstFactor, worst = factor, line
-			if row.headline {
-				worst = ""
-			}
-		}
-		if headlines+worst != "" {
-			summary = fmt.Sprintf(summaryFormat, w.Etcd, w.Machine.Place(), headlines+worst)
-		}
-		rows += fmt.Sprintf("| %s (%s) | %s | %s | %s | %s | %s | `%s` | %d |\n", row.title, metric.Unit, w.load(), repeated(etcd), repeated(rusd),
-			result, repeatedRatio(etcd, w.Values("before", row.metric)), w.ID, len(rusd))
-		runs = append(runs, w.run())
+		fmt.Fprintf(&rows, "| %s (%s) | %s | %s | %s | %s | %s | `%s` | %d |\n", row.title, metric.Unit, w.load(), repeated(etcd), repeated(rusd),
+			c.result(), repeatedRatio(etcd, w.Values("before", row.metric)), w.ID, len(rusd))
 	}
-	scale, measured := scaleSection(r)
-	for _, w := range measured {
-		runs = append(runs, w.run())
+	for _, id := range PublishedWorkloads() {
+		if r.Workloads[id] == nil {
+			again = append(again, id)
+		}
 	}
-	return fmt.Sprintf(pageFormat, strings.Join(distinct(runs), ""), 100*SpreadMax, rows) + scale, summary, distinct(again)
+	var runs []string
+	var build Build // all workloads have the same
+	for _, id := range slices.Concat(PublishedWorkloads(), ScaleWorkloads()) {
+		if w := r.Workloads[id]; w != nil {
+			runs = append(runs, w.run())
+			build = w.Build
+		}
+	}
+	shared, comparedShared := sharedSection(r)
+	scale, comparedAtScale := scaleSection(r)
+	cargo, aboutCargo := cargoSection(r, build)
+	page := fmt.Sprintf(pageFormat, build.sentence(), strings.Join(distinct(runs), ""), 100*SpreadMax, rows.String())
+	summary, chart := summarize(slices.Concat(compared, comparedShared, comparedAtScale), aboutCargo)
+	return documents{page + cargo + shared + estimateSection(r) + scale, summary, chart, distinct(again)}
 }
 
 func isLoss(ratio Ratio, metric Metric) bool {
@@ -140,7 +172,7 @@ func isLoss(ratio Ratio, metric Metric) bool {
 
 // run returns the row that says what was measured, where and how.
 func (w *Workload) run() string {
-	return fmt.Sprintf("| %s | %s | %s | %s | %s | `%s` |\n", w.Rusd, w.Before, w.Etcd, w.Machine.Place(), w.Date, w.Command)
+	return fmt.Sprintf("| %s | %s | %s | %s | %s | `%s` |\n", w.version(), w.Before, w.Etcd, w.Machine.Place(), w.Date, w.Command)
 }
 
 func repeated(values []float64) string {

@@ -168,7 +168,7 @@ func TestOnlyRepeatedFiguresAndAllLossesArePublished(t *testing.T) {
 	if Fits(dir, failed) != nil || Fits(dir, other) == nil {
 		t.Error("only results of the same build fit")
 	}
-	if again, err := Render(dir, []*Workload{other}); err != nil || len(again) != len(PublishedWorkloads())-1 || strings.Contains(read(t, dir, readmeFile), "loss") {
+	if again, err := Render(dir, []*Workload{other}); err != nil || len(again) != len(PublishedWorkloads())-1 || strings.Contains(read(t, dir, readmeFile), "**loss**") {
 		t.Error("two builds share the page", again, err)
 	}
 }
@@ -176,13 +176,13 @@ func TestOnlyRepeatedFiguresAndAllLossesArePublished(t *testing.T) {
 func TestRowsAtScaleShowTheirRangesAndLosses(t *testing.T) {
 	type round = [2]float64
 	results := &Results{Workloads: map[string]*Workload{}}
-	if page, _, _ := markdown(results); strings.Contains(page, "## Overload") {
+	if strings.Contains(markdown(results).page, "## Overload") {
 		t.Error("a section without results")
 	}
 	results.Merge([]*Workload{measured("large-start", "time_s", round{1, 2}, round{1, 4}), measured("keys-get", "read_b", round{1, 50}, round{1, 50})})
-	page, summary, _ := markdown(results)
+	page := markdown(results).page
 	for _, row := range []string{"| 1.00 | 2.00-4.00 | 3.00x (2.00-4.00), **loss** | - | `large-start` |", "| - | 50.0 | - | - | `keys-get` |"} {
-		if !strings.Contains(page, row) || strings.Contains(summary, "loss") {
+		if !strings.Contains(page, row) {
 			t.Errorf("no %q in\n%s", row, page)
 		}
 	}
@@ -194,8 +194,11 @@ func TestDocumentsMatchTheResults(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	page, summary, _ := markdown(results)
-	if read(t, dir, pageFile) != page || !strings.Contains(read(t, dir, readmeFile), summaryBegin+"\n"+summary+"\n"+summaryEnd) {
+	rendered := markdown(results)
+	if rendered.chart != "" && read(t, dir, chartFile) != rendered.chart {
+		t.Error("the chart is out of date: run tools/bin/bench -render")
+	}
+	if read(t, dir, pageFile) != rendered.page || !strings.Contains(read(t, dir, readmeFile), summaryBegin+"\n"+rendered.summary+"\n"+summaryEnd) {
 		t.Error("the page or the README is out of date: run tools/bin/bench -render")
 	}
 }

@@ -21,6 +21,7 @@ type Workload struct {
 	Machine Machine `json:"machine"`
 	Rusd    string  `json:"rusd"` // version and commit
 	Before  string  `json:"before,omitempty"`
+	Build   Build   `json:"build,omitzero"`
 	Etcd    string  `json:"etcd"`
 
 	// Disturbed is the highest share of the CPUs that other processes used just before a round.
@@ -44,7 +45,15 @@ func (w *Workload) Values(server, metric string) []float64 {
 // origin identifies the builds and the machine. Only results of one origin are comparable, so a report holds only one.
 type origin struct{ rusd, etcd, machine string }
 
-func (w *Workload) origin() origin { return origin{w.Rusd, w.Etcd, w.Machine.Place()} }
+func (w *Workload) origin() origin { return origin{w.version(), w.Etcd, w.Machine.Place()} }
+
+// version returns the version of rusd, and its kind of build if that was recorded.
+func (w *Workload) version() string {
+	if w.Build.Kind == "" {
+		return w.Rusd
+	}
+	return w.Rusd + ", " + w.Build.Kind
+}
 
 // Results are all workloads that were measured with one build on one machine, each from its last run.
 type Results struct {

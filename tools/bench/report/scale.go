@@ -6,25 +6,29 @@ import (
 	"strings"
 )
 
-// scaleRows take much longer than the others, so they are measured only by name.
+// flooded stands in a title for the words that say how much load the client offered.
+const flooded = "{flooded}"
+
+// scaleRows take much longer than the others, so they are measured only by name. Any of them may appear alone in the README.
 var scaleRows = []publishedRow{
-	{"overload-1m-large-slow", "rate", "acknowledged puts of 500 KB under overload, syncs of 300 ms", false},
-	{"overload-1m-large-slow", "plain_rate", "their peak rate without overload", false},
-	{"overload-1m-large-slow", "recovery_s", "a small put afterwards", false},
-	{"overload-3m-small-fast", "rate", "acknowledged puts of 256 B under overload, 3 members", false},
-	{"overload-3m-small-fast", "plain_rate", "their peak rate without overload", false},
+	{"overload-1m-large-slow", "plain_rate", "peak rate of puts of 500 KB, syncs of 300 ms", false},
+	{"overload-1m-large-slow", "offered", "load that the client could offer / that peak", false},
+	{"overload-1m-large-slow", "rate", "acknowledged puts of 500 KB " + flooded + ", syncs of 300 ms", false},
+	{"overload-1m-large-slow", "recovery_s", "time of a small put after puts of 500 KB " + flooded, false},
+	{"overload-3m-small-fast", "plain_rate", "peak rate of puts of 256 B, 3 members", false},
 	{"overload-3m-small-fast", "offered", "load that the client could offer / that peak", false},
-	{"overload-3m-small-fast", "recovery_s", "a small put afterwards", false},
+	{"overload-3m-small-fast", "rate", "acknowledged puts of 256 B " + flooded + ", 3 members", false},
+	{"overload-3m-small-fast", "recovery_s", "time of a small put after puts of 256 B " + flooded, false},
 	{"saturated-leader", "cpu_ms", "leader's CPU per 1,000 puts of 1 KiB, 1,000 in flight", false},
 	{"keys-get", "read_b", "file reads of an uncached get of 256 B", false},
 	{"keys-list", "cpu_ms", "CPU per 1,000 keys of a paged LIST", false},
-	{"keys-list", "read_b", "file reads per key of that LIST", false},
+	{"keys-list", "read_b", "file reads per key of a paged LIST", false},
 	{"keys-list-50", "cpu_ms", "CPU per 1,000 keys of 50 paged LISTs at once", false},
 	{"keys-compact", "cpu_ms", "CPU of a compaction per 1,000 changed keys", false},
 	{"keys-compact-hash", "compact_s", "physical compaction during a hash", false},
-	{"lease-expiry", "rate", "expiry of 200,000 leases", false},
+	{"lease-expiry", "rate", "expiry rate of 200,000 leases", false},
 	{"uncached-update", "cpu_ms", "CPU per 1,000 updates of uncached pods", false},
-	{"uncached-update", "plain_cpu_ms", "the same for cached pods", false},
+	{"uncached-update", "plain_cpu_ms", "CPU per 1,000 updates of cached pods", false},
 	{"large-load", "max_ms", "slowest update of a random pod", false},
 	{"large-start", "time_s", "start with a cold page cache", false},
 	{"large-join", "time_s", "join of a member under writes", false},
@@ -34,38 +38,49 @@ const scaleFormat = `
 ## Overload and large stores
 
 These rounds run one after the other and differ more, so each figure is the range of the rounds.
-[At scale](performance.md#at-scale) describes the workloads.
+[At scale](performance.md#at-scale) describes the workloads. A row says **under overload** only if the client offered each server more
+than its peak rate in every round.
 
-| measure | size | etcd | rusd | rusd / etcd | rusd with a tenth of the size | workload |
-|---|---|---:|---:|---|---:|---|
+| measure | size | etcd | rusd | rusd / etcd | rusd with a tenth of the size | workload | rounds |
+|---|---|---:|---:|---|---:|---|---:|
 %s`
 
-// scaleSection renders the rows that were measured, and returns their workloads.
-func scaleSection(r *Results) (section string, measured []*Workload) {
+// scaleSection renders the rows that were measured, and returns their ratios.
+func scaleSection(r *Results) (section string, compared []comparison) {
 	var rows strings.Builder
 	for _, row := range scaleRows {
-		w, metric := r.Workloads[row.workload], MetricOf(row.metric)
+		w := r.Workloads[row.workload]
 		if w == nil {
 			continue
 		}
+		row.title = strings.ReplaceAll(row.title, flooded, w.offeredLoad())
 		etcd, rusd := w.Values("etcd", row.metric), w.Values("rusd", row.metric)
-		if row.metric == "read_b" { // etcd reads through a memory map, which the kernel does not count
-			etcd = nil
+		c, ok := row.compare(w)
+		switch {
+		case row.metric == "read_b": // etcd reads through a memory map, which the kernel does not count
+			etcd, c.text = nil, "-"
+		case row.metric == "offered": // that describes the client
+			c.text = "-"
+		case ok:
+			compared = append(compared, c)
 		}
-		result := "-"
-		if ratio, ok := Ratios(etcd, rusd); ok && row.metric != "offered" { // that describes the client
-			if result = ratio.String(); isLoss(ratio, metric) {
-				result += ", **loss**"
-			}
-		}
-		fmt.Fprintf(&rows, "| %s (%s) | %s | %s | %s | %s | %s | `%s` |\n", row.title, metric.Unit, w.load(),
-			valueRange(etcd), valueRange(rusd), result, valueRange(w.Values(Tenth, row.metric)), w.ID)
-		measured = append(measured, w)
+		fmt.Fprintf(&rows, "| %s (%s) | %s | %s | %s | %s | %s | `%s` | %d |\n", row.title, c.metric.Unit, w.load(),
+			valueRange(etcd), valueRange(rusd), c.result(), valueRange(w.Values(Tenth, row.metric)), w.ID, len(rusd))
 	}
-	if len(measured) == 0 {
+	if rows.Len() == 0 {
 		return "", nil
 	}
-	return fmt.Sprintf(scaleFormat, rows.String()), measured
+	return fmt.Sprintf(scaleFormat, rows.String()), compared
+}
+
+// offeredLoad names what a flood of requests achieved. The client shares the cores, and may be too slow to overload a server.
+func (w *Workload) offeredLoad() string {
+	for _, server := range []string{"etcd", "rusd"} {
+		if offered := w.Values(server, "offered"); len(offered) == 0 || slices.Min(offered) <= 1 {
+			return "at the client's highest rate"
+		}
+	}
+	return "under overload"
 }
 
 func valueRange(values []float64) string {

@@ -1,0 +1,49 @@
+package report
+
+import (
+	"fmt"
+	"strings"
+)
+
+// sharedRows show head-of-line blocking.
+var sharedRows = []publishedRow{
+	{"shared-large-puts", "get_p99_ms", "p99 of a small get beside puts of 1 MB on one connection", false},
+	{"shared-large-puts", "put_p99_ms", "p99 of a small put beside puts of 1 MB on one connection", false},
+	{"shared-lists", "get_p99_ms", "p99 of a small get beside LISTs of 20 MB on one connection", false},
+	{"shared-lists", "put_p99_ms", "p99 of a small put beside LISTs of 20 MB on one connection", false},
+}
+
+const sharedFormat = `
+## Small requests beside large ones
+
+kube-apiserver sends requests of all sizes through a few connections. Here a small get and a small put are due every 5 ms on the
+connection that carries the large requests. The same small requests also run on a second connection, where they compete only for the
+cores and the disk. Tail latencies differ between rounds, so each figure is the range of the rounds.
+
+| measure | large requests | etcd | rusd | rusd / etcd | etcd, second connection | rusd, second connection | workload | rounds |
+|---|---|---:|---:|---|---:|---:|---|---:|
+%s`
+
+// sharedSection renders the rows that were measured, and returns their ratios.
+func sharedSection(r *Results) (section string, compared []comparison) {
+	var rows strings.Builder
+	for _, row := range sharedRows {
+		w := r.Workloads[row.workload]
+		if w == nil {
+			continue
+		}
+		c, ok := row.compare(w)
+		if !ok {
+			continue
+		}
+		compared = append(compared, c)
+		rusd, plain := w.Values("rusd", row.metric), "plain_"+row.metric
+		fmt.Fprintf(&rows, "| %s (%s) | %s | %s | %s | %s | %s | %s | `%s` | %d |\n", row.title, c.metric.Unit, w.load(),
+			valueRange(w.Values("etcd", row.metric)), valueRange(rusd), c.result(),
+			valueRange(w.Values("etcd", plain)), valueRange(w.Values("rusd", plain)), w.ID, len(rusd))
+	}
+	if len(compared) == 0 {
+		return "", nil
+	}
+	return fmt.Sprintf(sharedFormat, rows.String()), compared
+}

@@ -1,0 +1,49 @@
+package report
+
+import (
+	"cmp"
+	"fmt"
+	"slices"
+	"strings"
+)
+
+const summaryFormat = `![The ratios of rusd to etcd in the table below](docs/` + chartFile + `)
+
+Measured beside etcd %s on one machine (%s), which also ran the load generator.
+%s
+%sEach ratio is the median of %s rounds. Lower is better, except for throughput and rates.
+
+| measure | load | rusd / etcd (range of the rounds) |
+|---|---|---|
+%s
+%s
+`
+
+// summarize renders the headline rows and the worst loss among all published ratios, as the README's text and as a chart.
+func summarize(compared []comparison, aboutCargo string) (summary, chart string) {
+	shown := slices.DeleteFunc(slices.Clone(compared), func(c comparison) bool { return !c.headline })
+	losses := slices.DeleteFunc(slices.Clone(compared), func(c comparison) bool { return !c.isLoss() })
+	aboutLosses := fmt.Sprintf("rusd loses to etcd in none of the %d published ratios.", len(compared))
+	if len(losses) > 0 {
+		worst := slices.MaxFunc(losses, func(a, b comparison) int { return cmp.Compare(a.factor(), b.factor()) })
+		if !worst.headline {
+			shown = append(shown, worst)
+		}
+		aboutLosses = fmt.Sprintf("rusd loses to etcd in %d of the %d published ratios, and the table includes the worst loss.", len(losses), len(compared))
+	}
+	if len(shown) == 0 {
+		return "No figures are published for this version.\n", ""
+	}
+	var rows strings.Builder
+	var rounds []int
+	for _, c := range shown {
+		fmt.Fprintf(&rows, "| %s | %s | %s |\n", c.title, c.workload.load(), c.result())
+		rounds = append(rounds, len(c.workload.Values("rusd", c.metric.ID)))
+	}
+	w := shown[0].workload
+	return fmt.Sprintf(summaryFormat, w.Etcd, w.Machine.Place(), w.Build.sentence(), aboutCargo,
+		span(fmt.Sprint(slices.Min(rounds)), fmt.Sprint(slices.Max(rounds))), rows.String(), aboutLosses), drawChart(shown)
+}
+
+// factor is how far the ratio is from 1, in either direction.
+func (c comparison) factor() float64 { return max(c.ratio.Median, 1/c.ratio.Median) }
