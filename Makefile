@@ -155,7 +155,7 @@ large-files: # etcd compacts the databases that rusd writes, and KEYS=1000000 go
 .PHONY: envelope envelope-corners
 envelope: build ## etcd and rusd with slow networks, disks and CPUs, into docs/envelope.md; ONLY='rtt-*' prints some cells; needs root
 	tools/build.sh etcd envelope
-	tools/bin/envelope $(if $(ONLY),-only '$(ONLY)',-out docs/envelope.md) $(if $(SEED),-seed $(SEED))
+	tools/bin/envelope $(if $(ONLY),-only '$(ONLY)',-out docs/envelope.md) $(if $(SEED),-seed $(SEED)) $(if $(FAILOVERS),-failovers $(FAILOVERS))
 
 envelope-corners: # four cells of that on a debug build, in about two minutes; skipped without root
 	$(debug_build)

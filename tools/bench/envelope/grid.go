@@ -37,6 +37,10 @@ type cell struct {
 	tuned   bool   // the heartbeat interval is the round trip, and the election timeout ten times that
 	corner  bool   // part of -corners
 	fault   *fault // happens once, after the cluster has formed
+
+	// These come from the command line.
+	failovers    int
+	failoverOnly bool
 }
 
 var grid = []cell{
@@ -101,7 +105,12 @@ func (c cell) phases() []phase {
 	if c.fault != nil {
 		return recoveryPhases
 	}
-	return phases
+	at := slices.IndexFunc(phases, func(p phase) bool { return p.name == phaseFailover })
+	another := []phase{{phaseRejoin, (*trial).rejoin}, {phasePlace, (*trial).place}, {"calm", (*trial).calm}, phases[at]}
+	if c.failoverOnly {
+		return slices.Concat(phases[:1], slices.Repeat(another, c.failovers), phases[len(phases)-1:])
+	}
+	return slices.Concat(phases[:at+1], slices.Repeat(another, max(c.failovers-1, 0)), phases[at+1:])
 }
 
 func (c cell) affects(member int) bool { return c.scope == allMembers || member == 0 }

@@ -24,17 +24,20 @@ import (
 )
 
 type options struct {
-	etcd, rusd                   server
-	only, dir, out               string
-	parallel                     int
-	seed                         uint64
-	corners, list, keep, verbose bool
+	servers                                    []server // etcd is the first, and rusd the last
+	only, dir, out                             string
+	parallel, failovers                        int
+	seed                                       uint64
+	corners, list, keep, verbose, failoverOnly bool
 }
 
 func main() {
-	o := options{etcd: server{name: "etcd"}, rusd: server{name: "rusd"}}
-	flag.StringVar(&o.etcd.binary, "etcd", "tools/bin/etcd", "the etcd to compare with")
-	flag.StringVar(&o.rusd.binary, "rusd", "target/release/rusd", "the rusd to test")
+	var o options
+	etcd := flag.String("etcd", "tools/bin/etcd", "the etcd to compare with")
+	rusd := flag.String("rusd", "target/release/rusd", "the rusd to test")
+	before := flag.String("before", "", "an earlier rusd that runs at the same time; needs -failover-only")
+	flag.IntVar(&o.failovers, "failovers", 1, "number of times that the leader is killed in each trial")
+	flag.BoolVar(&o.failoverOnly, "failover-only", false, "measure only the failovers, in one round and without a verdict")
 	flag.StringVar(&o.only, "only", "", "names of cells or shell patterns, separated by commas; empty: all")
 	flag.BoolVar(&o.corners, "corners", false, "run only the corner cells, which suit a debug build; skip if the machine can't run them")
 	flag.BoolVar(&o.list, "list", false, "list the cells and exit")
@@ -42,13 +45,20 @@ func main() {
 	flag.Uint64Var(&o.seed, "seed", 0, "seed for jitter, packet loss and values; 0: random")
 	flag.StringVar(&o.dir, "dir", "target/envelope", "parent directory for data and logs")
 	flag.BoolVar(&o.keep, "keep", false, "keep the members' logs even if the run passes")
-	flag.StringVar(&o.out, "out", "", "Markdown page whose table is replaced; needs the whole grid")
+	flag.StringVar(&o.out, "out", "", "Markdown page whose table is replaced; needs the whole grid, or -failover-only")
 	flag.BoolVar(&o.verbose, "v", false, "log each phase")
 	flag.Parse()
 	log.SetFlags(0)
 	log.SetPrefix("envelope: ")
 	if flag.NArg() > 0 {
 		log.Fatalf("unexpected argument %q", flag.Arg(0))
+	}
+	o.servers = []server{{name: "etcd", binary: *etcd}, {name: "rusd", binary: *rusd}}
+	if *before != "" {
+		if !o.failoverOnly {
+			log.Fatal("-before needs -failover-only")
+		}
+		o.servers = slices.Insert(o.servers, 1, server{name: "before", binary: *before})
 	}
 	// Repeated signals are ignored, because timeout(1) and make send two, and the cleanup must finish.
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM, syscall.SIGHUP)
@@ -61,6 +71,14 @@ func main() {
 
 func run(ctx context.Context, o options) (err error) {
 	cells, err := selectCells(o.only, o.corners)
+	page := gridMarkers
+	if o.failoverOnly {
+		page = failoverMarkers
+		cells = slices.DeleteFunc(cells, func(c cell) bool { return c.fault != nil })
+	}
+	for i := range cells {
+		cells[i].failovers, cells[i].failoverOnly = o.failovers, o.failoverOnly
+	}
 	switch {
 	case err != nil:
 		return err
@@ -69,12 +87,14 @@ func run(ctx context.Context, o options) (err error) {
 			fmt.Printf("%-20s %s\n", c.name, c.conditions())
 		}
 		return nil
-	case o.parallel < 1:
-		return errors.New("-parallel must be positive")
-	case o.out != "" && len(cells) < len(grid):
+	case len(cells) == 0:
+		return errors.New("the cells with a fault measure no failover")
+	case o.parallel < 1 || o.failovers < 1:
+		return errors.New("-parallel and -failovers must be positive")
+	case o.out != "" && !o.failoverOnly && len(cells) < len(grid):
 		return errors.New("-out needs the whole grid")
 	case o.out != "":
-		if _, _, err := splitPage(o.out); err != nil {
+		if _, _, err := page.splitPage(o.out); err != nil {
 			return err
 		}
 	}
@@ -100,23 +120,33 @@ func run(ctx context.Context, o options) (err error) {
 	}()
 	o.seed = cmp.Or(o.seed, uint64(rand.Uint32()))
 	log.Printf("%d cells, %d at a time, seed %d", len(cells), min(o.parallel, len(cells)), o.seed)
-	for _, s := range []*server{&o.etcd, &o.rusd} {
+	for i := range o.servers {
+		s := &o.servers[i]
 		if err := s.calibrate(ctx, filepath.Join(o.dir, "calibration", s.name)); err != nil {
 			return fmt.Errorf("a single member of %s doesn't work: %w", s.binary, err)
 		}
 	}
 	began := time.Now()
-	outcomes, err := runGrid(ctx, o, cells)
-	if err != nil {
-		return err
+	var text string
+	var failed error
+	if o.failoverOnly {
+		if text, failed, err = measureFailovers(ctx, o, cells); err != nil {
+			return err
+		}
+	} else {
+		outcomes, err := runGrid(ctx, o, cells)
+		if err != nil {
+			return err
+		}
+		o.keep = o.keep || slices.ContainsFunc(outcomes, outcome.hadDeficit)
+		text, failed = table(outcomes), judgeGrid(outcomes)
 	}
-	o.keep = o.keep || slices.ContainsFunc(outcomes, outcome.hadDeficit)
-	text := origin(o, began) + table(outcomes)
+	text = origin(o, began) + text
 	fmt.Print(text)
 	if o.out != "" {
-		err = updatePage(o.out, text)
+		err = page.updatePage(o.out, text)
 	}
-	return errors.Join(err, judgeGrid(outcomes))
+	return errors.Join(err, failed)
 }
 
 // probe returns an error if this machine can't create the conditions of the cells.
@@ -165,17 +195,7 @@ func runGrid(ctx context.Context, o options, cells []cell) ([]outcome, error) {
 func runCell(ctx context.Context, o options, out *outcome) error {
 	for v := undecided; v == undecided; {
 		number, began := len(out.rounds)+1, time.Now()
-		var results [2]*result
-		err := concurrently(len(results), func(i int) (err error) {
-			s := []server{o.etcd, o.rusd}[i]
-			name := fmt.Sprintf("%s/%d/%s", out.cell.name, number, s.name)
-			logger := log.New(io.Discard, name+": ", log.Ltime|log.LUTC|log.Lmsgprefix)
-			if o.verbose {
-				logger.SetOutput(os.Stderr)
-			}
-			results[i], err = runTrial(ctx, s, out.cell, filepath.Join(o.dir, name), o.seed+uint64(number), logger)
-			return err
-		})
+		results, err := runRound(ctx, o, out.cell, number)
 		if err != nil {
 			return err
 		}
@@ -187,11 +207,27 @@ func runCell(ctx context.Context, o options, out *outcome) error {
 	return nil
 }
 
+// runRound runs one trial of each server at the same time.
+func runRound(ctx context.Context, o options, c cell, number int) ([]*result, error) {
+	results := make([]*result, len(o.servers))
+	err := concurrently(len(results), func(i int) (err error) {
+		s := o.servers[i]
+		name := fmt.Sprintf("%s/%d/%s", c.name, number, s.name)
+		logger := log.New(io.Discard, name+": ", log.Ltime|log.LUTC|log.Lmsgprefix)
+		if o.verbose {
+			logger.SetOutput(os.Stderr)
+		}
+		results[i], err = runTrial(ctx, s, c, filepath.Join(o.dir, name), o.seed+uint64(number), logger)
+		return err
+	})
+	return results, err
+}
+
 // origin returns a paragraph that says where and how the table was measured.
 func origin(o options, began time.Time) string {
 	machine := report.ThisMachine()
 	congestion, _ := os.ReadFile("/proc/sys/net/ipv4/tcp_congestion_control")
-	return fmt.Sprintf("Measured on %s in %.0f s, with seed %d and up to %d cells at a time, on %d x %s, Linux %s, TCP congestion control %s.\n\n",
-		began.Format(time.DateOnly), time.Since(began).Seconds(), o.seed, o.parallel, machine.Cores, machine.CPU, machine.Kernel,
+	return fmt.Sprintf("Measured on %s in %.0f s, with seed %d and up to %d cells at a time, on %s, Linux %s, TCP congestion control %s.\n\n",
+		began.Format(time.DateOnly), time.Since(began).Seconds(), o.seed, o.parallel, machine.Processor(), machine.Kernel,
 		strings.TrimSpace(string(congestion)))
 }

@@ -18,13 +18,15 @@ const (
 	smallBytes              = 100
 	// idleTime is ten default election timeouts.
 	idleTime = 10 * time.Second
+	// calmTime is the least time for which the cluster is undisturbed before a repeated failover.
+	calmTime = 2 * time.Second
 	// leaseTTLSecs is above the smallest TTL that the servers grant in any cell.
 	leaseTTLSecs = 6
 	// snapshotCount is the value of --snapshot-count: more entries than the phases before the kill write.
 	snapshotCount = 100
 )
 
-const phaseFound, phasePlace, phaseFailover, phaseVerify = "found", "place", "failover", "verify"
+const phaseFound, phasePlace, phaseFailover, phaseRejoin, phaseVerify = "found", "place", "failover", "rejoin", "verify"
 
 // phase is one step of a trial. Requests are retried until the phase times out, as a client would retry them.
 type phase struct {
@@ -221,20 +223,38 @@ func (t *trial) failover(ctx context.Context) error {
 	attempts, stop := context.WithCancel(ctx)
 	defer stop()
 	var first sync.Once
+	var took time.Duration
 	var pending sync.WaitGroup
 	for i, survivors := 0, t.running(); pause(attempts, pollInterval) == nil; i++ {
 		pending.Go(func() {
 			if t.putOnce(attempts, survivors[i%len(survivors)], t.newPut(smallBytes)) == nil {
-				first.Do(func() { t.result.failover = time.Since(killed) })
+				first.Do(func() { took = time.Since(killed) })
 				stop()
 			}
 		})
 	}
 	pending.Wait()
-	if t.result.failover == 0 {
+	if took == 0 {
 		return errors.New("no write was acknowledged after the leader was killed")
 	}
+	t.result.failovers = append(t.result.failovers, took)
 	return nil
+}
+
+// rejoin restarts the killed member, and waits until all members serve.
+func (t *trial) rejoin(ctx context.Context) error {
+	if err := t.startAll(); err != nil {
+		return err
+	}
+	return t.found(ctx)
+}
+
+// calm lets the leader establish itself. The pause is random, so that the next kill has no fixed distance from a heartbeat.
+func (t *trial) calm(ctx context.Context) error {
+	t.mu.Lock()
+	extra := time.Duration(t.random.Int64N(int64(time.Second)))
+	t.mu.Unlock()
+	return pause(ctx, calmTime+extra)
 }
 
 // snapshot writes until the log that the killed member needs is purged, restarts that member, and waits until it has caught up. Servers purge

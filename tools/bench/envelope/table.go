@@ -8,7 +8,13 @@ import (
 	"rusd/tools/bench/report"
 )
 
-const beginMarker, endMarker = "<!-- envelope: begin -->\n", "<!-- envelope: end -->"
+// markers enclose a generated part of the page.
+type markers struct{ begin, end string }
+
+var (
+	gridMarkers     = markers{"<!-- envelope: begin -->\n", "<!-- envelope: end -->"}
+	failoverMarkers = markers{"<!-- failovers: begin -->\n", "<!-- failovers: end -->"}
+)
 
 // table returns the results in Markdown: a row for each server in each cell, and a list of every failure in any round.
 func table(outcomes []outcome) string {
@@ -68,15 +74,13 @@ func columns(results []*result, phaseCount int) string {
 			count = "-" // no member reported a term
 		}
 		counts = append(counts, count)
-		if r.failover > 0 {
-			failoverSecs = append(failoverSecs, r.failover.Seconds())
-		}
+		failoverSecs = append(failoverSecs, r.failoverSecs()...)
 		writeMs = append(writeMs, r.writeMs...)
 	}
 	if !anyFailed {
 		failed = failed[:1]
 	}
-	return strings.Join([]string{strings.Join(failed, "; "), strings.Join(counts, "; "), median("%.1f", failoverSecs), median("%.0f", writeMs)}, " | ")
+	return strings.Join([]string{strings.Join(failed, "; "), strings.Join(counts, "; "), medianAndRange("%.1f", failoverSecs), median("%.0f", writeMs)}, " | ")
 }
 
 func median(format string, values []float64) string {
@@ -87,22 +91,22 @@ func median(format string, values []float64) string {
 }
 
 // splitPage returns the text of the page up to the begin marker, and from the end marker on.
-func splitPage(path string) (head, tail string, err error) {
+func (m markers) splitPage(path string) (head, tail string, err error) {
 	page, err := os.ReadFile(path)
 	if err != nil {
 		return "", "", err
 	}
-	head, rest, _ := strings.Cut(string(page), beginMarker)
-	_, tail, found := strings.Cut(rest, endMarker)
+	head, rest, _ := strings.Cut(string(page), m.begin)
+	_, tail, found := strings.Cut(rest, m.end)
 	if !found {
-		return "", "", fmt.Errorf("%s lacks the lines %q and %q", path, strings.TrimSpace(beginMarker), endMarker)
+		return "", "", fmt.Errorf("%s lacks the lines %q and %q", path, strings.TrimSpace(m.begin), m.end)
 	}
-	return head + beginMarker, endMarker + tail, nil
+	return head + m.begin, m.end + tail, nil
 }
 
 // updatePage replaces the text between the markers.
-func updatePage(path, text string) error {
-	head, tail, err := splitPage(path)
+func (m markers) updatePage(path, text string) error {
+	head, tail, err := m.splitPage(path)
 	if err != nil {
 		return err
 	}

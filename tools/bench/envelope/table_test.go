@@ -21,6 +21,7 @@ func TestTheTableShowsEveryRoundOfACellThatPassed(t *testing.T) {
 }
 
 func TestOnlyTheTextBetweenTheMarkersIsReplaced(t *testing.T) {
+	beginMarker, endMarker := gridMarkers.begin, gridMarkers.end
 	path := filepath.Join(t.TempDir(), "page.md")
 	for before, after := range map[string]string{
 		"head\n" + beginMarker + "old\n" + endMarker + "\ntail\n": "head\n" + beginMarker + "new\n" + endMarker + "\ntail\n",
@@ -30,7 +31,7 @@ func TestOnlyTheTextBetweenTheMarkersIsReplaced(t *testing.T) {
 		if err := os.WriteFile(path, []byte(before), 0o644); err != nil {
 			t.Fatal(err)
 		}
-		err := updatePage(path, "new\n")
+		err := gridMarkers.updatePage(path, "new\n")
 		if got, _ := os.ReadFile(path); string(got) != after || (err != nil) != (before == after) {
 			t.Errorf("%q became %q (%v)", before, got, err)
 		}

@@ -45,8 +45,8 @@ type result struct {
 	failed     []failure
 	violations []string // what must never happen, whatever the other server does
 	elections  elections
-	failover   time.Duration // 0 if there was none
-	writeMs    []float64     // small writes through the leader
+	failovers  []time.Duration
+	writeMs    []float64 // small writes through the leader
 }
 
 type failure struct{ phase, reason string }
