@@ -10,6 +10,7 @@ pub mod http;
 pub mod metrics;
 pub mod notify;
 mod ports;
+mod small_calls;
 mod tls_setup;
 
 pub use ports::{PortError, Ports};

@@ -8,8 +8,12 @@ use crate::robustness::wire::{
 };
 use prost::Message;
 use rusd::pb::etcdserverpb::watch_request::RequestUnion;
-use rusd::pb::etcdserverpb::{LeaseKeepAliveRequest, WatchCreateRequest, WatchRequest};
+use rusd::pb::etcdserverpb::{
+    DeleteRangeRequest, LeaseKeepAliveRequest, PutRequest, RangeRequest, TxnRequest,
+    WatchCreateRequest, WatchRequest,
+};
 use rusd_testkit::TEST_TIMEOUT;
+use rusd_testkit::cluster::Cluster;
 use std::collections::HashMap;
 
 const WATCH: &str = "/etcdserverpb.Watch/Watch";
@@ -170,4 +174,88 @@ async fn a_heavily_used_connection_stays_open() {
     client.until(1, 2).await;
     drop(client);
     victim.check("one client with much to ask").await;
+}
+
+/// The header blocks and the data of the response to one call on a new connection, whose body is
+/// sent as these frames.
+async fn response(port: u16, method: &str, pieces: &[&[u8]]) -> (Vec<Vec<u8>>, Vec<u8>) {
+    let mut client = BusyConnection::connect(port).await;
+    let head = frame(HEADERS, END_HEADERS, 1, &call(&format!("/etcdserverpb.KV/{method}")));
+    let flags = |at| if at + 1 == pieces.len() { END_STREAM } else { 0 };
+    let body = pieces.iter().enumerate().map(|(at, piece)| frame(DATA, flags(at), 1, piece));
+    client.send([head].into_iter().chain(body)).await;
+    let (mut blocks, mut data) = (Vec::new(), Vec::new());
+    loop {
+        match client.wire.next(TEST_TIMEOUT).await.expect("a response") {
+            (DATA, _, 1, payload) => data.extend(payload),
+            (HEADERS, flags, 1, block) => {
+                blocks.push(block);
+                if flags & END_STREAM != 0 {
+                    return (blocks, data);
+                }
+            }
+            _ => {}
+        }
+    }
+}
+
+/// A message in one frame is decoded directly, and one in two frames by tonic.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_request_gets_the_same_response_whole_or_in_pieces() {
+    let cluster = Cluster::running(1, &[]).await;
+    let (client, port) = (cluster.client(0), cluster.members[0].client_port);
+    for (key, bytes) in [("a", 10), ("b", 100_000), ("c", 1_200_000), ("d", 1_200_000)] {
+        client.put(key, "v".repeat(bytes)).await.expect("a put");
+    }
+    let range = |key: &'static str, end: &'static str| {
+        message(&RangeRequest { key: key.into(), range_end: end.into(), ..Default::default() })
+    };
+    let get = range("a", "");
+    let missing_lease = PutRequest { key: "a".into(), lease: 7, ..Default::default() };
+    let missing_key = DeleteRangeRequest { key: "z".into(), ..Default::default() };
+    for (name, method, body, is_ok) in [
+        ("a small value", "Range", get.clone(), true),
+        ("a large value", "Range", range("b", ""), true),
+        ("a response in chunks", "Range", range("a", "z"), true),
+        ("an empty txn", "Txn", message(&TxnRequest::default()), true),
+        ("a deletion", "DeleteRange", message(&missing_key), true),
+        ("a rejected put", "Put", message(&missing_lease), false),
+        ("no key", "Range", range("", ""), false),
+        ("no protobuf", "Put", vec![0, 0, 0, 0, 2, 0xff, 0xff], false),
+        ("the flag of compression", "Range", [&[1], &get[1..]].concat(), false),
+        ("a message that is cut short", "Range", get[..get.len() - 1].to_vec(), false),
+        ("two messages", "Range", get.repeat(2), true),
+    ] {
+        let whole = response(port, method, &[&body]).await;
+        assert!(whole == response(port, method, &[&body[..3], &body[3..]]).await, "{name}");
+        assert_eq!(count(&whole.1), usize::from(is_ok), "{name}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn waiting_writes_delay_no_read_on_their_connection() {
+    // The writes time out only after the test would have.
+    let flags = ["--heartbeat-interval=1000", "--election-timeout=50000"];
+    let mut cluster = Cluster::running(2, &flags).await;
+    let leader = cluster.wait_leader().await;
+    cluster.stop(1 - leader);
+    let mut client = BusyConnection::connect(cluster.members[leader].client_port).await;
+    let request = |stream, method: &str, body: &[u8]| {
+        let head =
+            frame(HEADERS, END_HEADERS, stream, &call(&format!("/etcdserverpb.KV/{method}")));
+        [head, frame(DATA, END_STREAM, stream, body)].concat()
+    };
+    let put = message(&PutRequest { key: "k".into(), ..Default::default() });
+    let get = message(&RangeRequest { key: "k".into(), serializable: true, ..Default::default() });
+    let puts = || (1..1000).step_by(2);
+    client.send(puts().map(|stream| request(stream, "Put", &put))).await;
+    client.send([request(1001, "Range", &get)]).await;
+    client.until(1001, 1).await;
+    assert!(puts().all(|stream| !client.come.contains_key(&stream)));
+
+    cluster.resume(1 - leader);
+    for stream in puts() {
+        client.until(stream, 0).await;
+        assert_eq!(count(&client.come[&stream].0), 1, "the put on stream {stream}");
+    }
 }

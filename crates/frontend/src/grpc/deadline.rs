@@ -10,8 +10,9 @@ use tonic::Status;
 /// # Errors
 /// The header is malformed.
 pub fn of(headers: &HeaderMap) -> Result<Option<Instant>, Status> {
-    let Some(text) =
-        headers.get("grpc-timeout").map(HeaderValue::as_bytes).filter(|text| !text.is_empty())
+    let Some(text) = super::find_header(headers, "grpc-timeout")
+        .map(HeaderValue::as_bytes)
+        .filter(|text| !text.is_empty())
     else {
         return Ok(None);
     };

@@ -4,16 +4,19 @@
 #![warn(clippy::large_futures)]
 
 use super::large_range::{self, RangeOutput};
-use super::response_budget::{LARGE_BYTES, Reservation};
+use super::response_budget::{COUNTED_BYTES, LARGE_BYTES, Reservation};
 use super::{
     Api, blocking, blocking_read, child_spans, range_stream, response_size, status, unpack,
     with_reservation,
 };
+use crate::small_calls::leave_connection;
 use pb::kv_server::Kv;
 use rusd_api::etcdserverpb as pb;
 use rusd_server::Error;
 use rusd_server::access::Credentials;
 use rusd_server::continuous::is_hold_ending;
+use rusd_server::limits::PendingDeletes;
+use rusd_server::requests::principal::Principal;
 use rusd_server::requests::propose::PendingProposal;
 use rusd_server::requests::quota;
 use rusd_storage::KeyValue;
@@ -80,7 +83,7 @@ impl Kv for Api {
         &self,
         request: Request<pb::PutRequest>,
     ) -> Result<Response<pb::PutResponse>, Status> {
-        let _step = child_spans::put(&request);
+        let _step = child_spans::put(&request).map(Box::new);
         let deadline = deadline_of(&request);
         let (credentials, request) = unpack(request);
         match self
@@ -99,7 +102,7 @@ impl Kv for Api {
         &self,
         request: Request<pb::DeleteRangeRequest>,
     ) -> Result<Response<pb::DeleteRangeResponse>, Status> {
-        let _step = child_spans::delete_range(&request);
+        let _step = child_spans::delete_range(&request).map(Box::new);
         let deadline = deadline_of(&request);
         let (credentials, request) = unpack(request);
         match self
@@ -112,8 +115,7 @@ impl Kv for Api {
         {
             (command::Response::DeleteRange { revision, deleted, prev_kvs }, reserved) => {
                 let convert = || prev_kvs.into_iter().map(Into::into).collect();
-                let prev_kvs =
-                    if deleted > LARGE_TXN_OPS as i64 { run_blocking(convert) } else { convert() };
+                let prev_kvs = run_if_large(deleted > LARGE_TXN_OPS as i64, convert).await;
                 Ok(with_reservation(
                     pb::DeleteRangeResponse { header: self.header(revision), deleted, prev_kvs },
                     reserved,
@@ -127,12 +129,13 @@ impl Kv for Api {
         &self,
         request: Request<pb::TxnRequest>,
     ) -> Result<Response<pb::TxnResponse>, Status> {
-        let _step = child_spans::txn(&request);
+        let _step = child_spans::txn(&request).map(Box::new);
         let deadline = deadline_of(&request);
         let (credentials, request) = unpack(request);
         if !is_large_txn(&request) {
             return self.serve_txn(request, &credentials, deadline).await;
         }
+        leave_connection().await;
         let mut outcome = Box::pin(self.serve_txn(request, &credentials, deadline));
         std::future::poll_fn(|cx| run_blocking(|| outcome.as_mut().poll(cx))).await
     }
@@ -154,6 +157,15 @@ impl Kv for Api {
         outcome?;
         Ok(Response::new(pb::CompactionResponse { header: self.header(0) }))
     }
+}
+
+/// Runs `work`. If it is large, it delays neither the connection nor the thread's other tasks.
+async fn run_if_large<T>(is_large: bool, work: impl FnOnce() -> T) -> T {
+    if !is_large {
+        return work();
+    }
+    leave_connection().await;
+    run_blocking(work)
 }
 
 /// Estimates the size of these keys in a response.
@@ -180,15 +192,41 @@ fn deadline_of<T>(request: &Request<T>) -> Option<tokio::time::Instant> {
     super::deadline::of(request.metadata().as_ref()).ok().flatten()
 }
 
+/// A write that may be proposed.
+struct CheckedWrite {
+    command: Command,
+    principal: Principal,
+    deletes: PendingDeletes,
+    reserved: Option<Arc<Reservation>>,
+}
+
 impl Api {
     /// Reserves memory for a command's response, then proposes it. If none is available, the
     /// command is rejected and nothing is written.
-    async fn propose_reserving(
+    fn propose_reserving(
         &self,
         command: Command,
         credentials: &Credentials,
         deadline: Option<tokio::time::Instant>,
-    ) -> Result<(command::Response, Option<Arc<Reservation>>), Status> {
+    ) -> impl Future<Output = Result<(command::Response, Option<Arc<Reservation>>), Status>> {
+        // The checks seldom wait. In a box they do not enlarge the future that waits for the log.
+        let checks = Box::pin(self.check_write(command, credentials));
+        async move {
+            let CheckedWrite { command, principal, deletes, reserved } = checks.await?;
+            let pending = PendingProposal::until(deadline);
+            let response = self.server.propose.submit_tracked(command, &principal, pending).await?;
+            credentials.audit(|call| call.applied(&response));
+            deletes.charge(&response);
+            Ok((response, reserved))
+        }
+    }
+
+    /// Checks permissions, limits and the quota, and reserves memory for the response.
+    async fn check_write(
+        &self,
+        mut command: Command,
+        credentials: &Credentials,
+    ) -> Result<CheckedWrite, Status> {
         let principal = self.access.write(credentials, &command).await?;
         let deletes = rusd_server::limits::admit(&self.server, &command)?;
         quota::admit(&self.server, quota::cost(&command)).await?;
@@ -199,21 +237,21 @@ impl Api {
         {
             return Err(Error::RequestTooLarge.into());
         }
-        let mut bytes = response_size::of_command(&store, &command, LARGE_BYTES);
-        let mut command = command;
+        // The more keys there are to count, the further the counting moves from other requests.
+        let mut bytes = response_size::of_command(&store, &command, COUNTED_BYTES);
+        if bytes >= COUNTED_BYTES {
+            leave_connection().await;
+            bytes = response_size::of_command(&store, &command, LARGE_BYTES);
+        }
         if bytes >= LARGE_BYTES {
-            (command, bytes) = blocking_read(&self.budgets, move || {
+            (command, bytes) = Box::pin(blocking_read(&self.budgets, move || {
                 let bytes = response_size::of_command(&store, &command, usize::MAX);
                 Ok((command, bytes))
-            })
+            }))
             .await?;
         }
         let reserved = self.reserve(bytes).await?;
-        let pending = PendingProposal::until(deadline);
-        let response = self.server.propose.submit_tracked(command, &principal, pending).await?;
-        credentials.audit(|call| call.applied(&response));
-        deletes.charge(&response);
-        Ok((response, reserved))
+        Ok(CheckedWrite { command, principal, deletes, reserved })
     }
 
     async fn serve_txn(
@@ -230,10 +268,11 @@ impl Api {
                     .chain(ranges(&txn.failure))
                     .fold(0, |newest, range| range.revision.max(newest));
                 self.read_barrier(serializable, newest).await?;
+                leave_connection().await;
                 self.server
                     .requests
                     .read_only_txn()
-                    .ended(self.local_txn(txn, credentials).await)?
+                    .ended(Box::pin(self.local_txn(txn, credentials)).await)?
             }
             None => self.propose_reserving(Command::Txn(txn), credentials, deadline).await?,
         };
@@ -241,7 +280,7 @@ impl Api {
             command::Response::Txn { revision, succeeded, responses } => {
                 let convert = || responses.into_iter().map(rusd_api::txn_op).collect();
                 // Only a response with a reservation can have many keys.
-                let responses = if reserved.is_some() { run_blocking(convert) } else { convert() };
+                let responses = run_if_large(reserved.is_some(), convert).await;
                 Ok(with_reservation(
                     pb::TxnResponse { header: self.header(revision), succeeded, responses },
                     reserved,
@@ -257,10 +296,13 @@ impl Api {
         request: Request<pb::RangeRequest>,
         allow_chunked: bool,
     ) -> Result<RangeOutput, Status> {
-        let _step = child_spans::range(&request);
+        let _step = child_spans::range(&request).map(Box::new);
         let (credentials, request) = unpack(request);
         let serializable = request.serializable;
         let range = Range::try_from(request)?;
+        if !range.range_end.is_empty() {
+            leave_connection().await;
+        }
         let requests = &self.server.requests;
         let whole = requests.range().of(&range.key, &range.range_end);
         let caught_up = self.read_barrier(serializable, range.revision).await;
@@ -283,7 +325,8 @@ impl Api {
         self.server.measures.keys.ranges.inc();
         let store = self.server.state.store();
         if !store.should_read_inline(&range) {
-            let found = large_range::find(self, range, allow_chunked).await;
+            leave_connection().await;
+            let found = Box::pin(large_range::find(self, range, allow_chunked)).await;
             self.access.confirm(permit)?;
             return found;
         }

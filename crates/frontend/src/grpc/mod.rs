@@ -10,6 +10,7 @@ mod budgets;
 mod child_spans;
 mod cluster;
 pub mod deadline;
+mod direct;
 mod election;
 mod header;
 pub mod health;
@@ -104,7 +105,7 @@ impl Api {
         // A large response is in memory twice while it is encoded.
         let bytes =
             if bytes < response_budget::LARGE_BYTES { bytes } else { bytes.saturating_mul(2) };
-        self.reserve_for(response_budget::Buffering::Whole, bytes).await.map(Some)
+        Box::pin(self.reserve_for(response_budget::Buffering::Whole, bytes)).await.map(Some)
     }
 
     /// Proposes a command as the user of these credentials, and waits until this member has applied
@@ -138,6 +139,11 @@ impl Api {
         deletes.charge(&response);
         Ok(response)
     }
+}
+
+/// Returns the first value of a header. A request has so few that a scan is faster than hashing.
+fn find_header<'h>(headers: &'h http::HeaderMap, name: &str) -> Option<&'h http::HeaderValue> {
+    headers.iter().find(|(key, _)| key.as_str() == name).map(|(_, value)| value)
 }
 
 /// Splits a request into its credentials and its message.

@@ -32,8 +32,16 @@ where
     let response = grpc.unary(RangeService { api, chunks: &chunks }, request).await;
     match chunks.into_inner() {
         None => response,
-        Some(chunks) => response.map(|rest| tonic::body::Body::new(ChunkedBody { chunks, rest })),
+        Some(chunks) => with_chunks(response, chunks),
     }
+}
+
+/// Sends `chunks` in place of the empty message of `response`.
+pub fn with_chunks(
+    response: http::Response<tonic::body::Body>,
+    chunks: ChunkReceiver,
+) -> http::Response<tonic::body::Body> {
+    response.map(|rest| tonic::body::Body::new(ChunkedBody { chunks, rest }))
 }
 
 struct RangeService<'a> {

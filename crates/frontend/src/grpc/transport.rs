@@ -18,7 +18,7 @@ pub enum MessageKind {
 /// would compress for every client that accepts it. Many, such as kube-apiserver, accept it but do
 /// not want it: compressing takes many times longer than sending.
 pub fn mirror_compression(headers: &mut HeaderMap) {
-    if headers.get("grpc-encoding").is_none_or(|encoding| encoding == "identity") {
+    if super::find_header(headers, "grpc-encoding").is_none_or(|encoding| encoding == "identity") {
         headers.remove("grpc-accept-encoding");
     }
 }

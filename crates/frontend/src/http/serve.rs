@@ -11,13 +11,14 @@ use super::h2_compat::H2Compat;
 pub use super::pings::PingPolicy;
 use super::pings::{Continuation, PingEnforcer};
 use crate::grpc::middleware::{Middleware, RequestBody, redirect};
+use crate::small_calls::SmallCalls;
 use axum::Router;
 use axum::body::Body;
 use futures::future::{BoxFuture, Either};
 use futures::{FutureExt, TryFutureExt};
 use http::{Extensions, Request, Response};
 use hyper::body::Incoming;
-use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
+use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::server::conn::auto::Builder;
 use rusd_config::KeepAlive;
 use rusd_network::tunnel::{self, InboundConnection};
@@ -36,6 +37,13 @@ use tokio::io::AsyncRead;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use tower::ServiceExt;
+
+/// The peer calls that are frequent, and take no time of their own.
+const SMALL_PEER_CALLS: [&str; 3] = [
+    "/rusd.peer.RaftInternal/ConfirmLeader",
+    "/rusd.peer.RaftInternal/Heartbeat",
+    "/rusd.peer.RaftInternal/ReadIndex",
+];
 
 /// Settings for serving a port.
 #[derive(Clone, Debug)]
@@ -69,6 +77,7 @@ pub struct ConnInfo {
     continuation: Continuation,
     /// Ends the connection gracefully when it is cancelled.
     closing: CancellationToken,
+    small_calls: SmallCalls,
 }
 
 impl ConnInfo {
@@ -97,19 +106,22 @@ pub fn serve(
     let service = move |conn: &ConnInfo| {
         let middleware = middleware.for_connection(&conn.remote, conn.local, conn.extensions());
         let closing = conn.closing.clone();
+        let small_calls = conn.small_calls.clone();
         hyper::service::service_fn(move |request: Request<Incoming>| {
             let request = request.map(RequestBody::Connection);
             if middleware.turns_away(&request) {
                 closing.cancel();
                 return Either::Right(middleware.clone().turn_away(request).boxed());
             }
-            Either::Left(
-                middleware.answer(request).map_err(|never| -> h2::Error { match never {} }),
-            )
+            let response = middleware.answer(request);
+            if response.is_small() {
+                small_calls.mark_small();
+            }
+            Either::Left(response.map_err(|never| -> h2::Error { match never {} }))
         })
     };
     let delay = move || member.is_out_of_service().then_some(redirect::CONNECTION_DELAY);
-    Box::pin(serve_with(port, service, delay, builder(&options, streams), options))
+    Box::pin(serve_with(port, service, delay, streams, options))
 }
 
 /// Serves clients without gRPC.
@@ -126,6 +138,8 @@ pub async fn serve_peers(port: Listener, router: Router, options: ServeOptions) 
         if request.uri().path() == tunnel::PATH {
             let inbound = InboundConnection { remote: conn.remote.clone(), is_tls: conn.is_tls };
             request.extensions_mut().insert(inbound);
+        } else if SMALL_PEER_CALLS.contains(&request.uri().path()) {
+            conn.small_calls.mark_small();
         }
     };
     serve_annotated(port, router, annotate, MAX_CONCURRENT_STREAMS, options).await;
@@ -164,7 +178,7 @@ fn serve_annotated(
             router.clone().oneshot(request.map(Body::new))
         })
     };
-    Box::pin(serve_with(port, service, || None, builder(&options, streams), options))
+    Box::pin(serve_with(port, service, || None, streams, options))
 }
 
 /// Serves a port until the shutdown. `service` makes the service for one connection, which first
@@ -173,8 +187,8 @@ async fn serve_with<S, B>(
     port: Listener,
     service: impl Fn(&ConnInfo) -> S + Clone + Send + 'static,
     delay: impl Fn() -> Option<Duration>,
-    builder: Builder<TokioExecutor>,
-    ServeOptions { endpoint, conn_kind, shutdown, grace, keep_alive, pings }: ServeOptions,
+    streams: u32,
+    options: ServeOptions,
 ) where
     S: hyper::service::Service<Request<Incoming>, Response = Response<B>> + Send + 'static,
     S::Error: Into<Box<dyn std::error::Error + Send + Sync>>,
@@ -182,40 +196,44 @@ async fn serve_with<S, B>(
     B: http_body::Body<Data = bytes::Bytes> + Send + 'static,
     B::Error: Into<Box<dyn std::error::Error + Send + Sync>>,
 {
-    let port = port.with_user_timeout(keep_alive.timeout);
+    let options = Arc::new(options);
+    let port = port.with_user_timeout(options.keep_alive.timeout);
     let (connections, end) = (TaskTracker::new(), CancellationToken::new());
     loop {
         let accept = async {
-            let permit = conn_limit::acquire(conn_kind).await;
+            let permit = conn_limit::acquire(options.conn_kind).await;
             (permit, port.accept().await)
         };
         let (permit, arrival) = tokio::select! {
-            () = shutdown.cancelled() => break,
+            () = options.shutdown.cancelled() => break,
             accepted = accept => accepted,
         };
-        let (service, builder, shutdown) = (service.clone(), builder.clone(), shutdown.clone());
+        let (service, options) = (service.clone(), options.clone());
         let delay = delay();
+        let small_calls = SmallCalls::default();
+        let calls = small_calls.clone();
         let connection = async move {
             if let Some(delay) = delay {
                 tokio::time::sleep(delay).await;
             }
-            serve_one(arrival, service, builder, endpoint, pings, shutdown).await;
+            serve_one(arrival, service, streams, &options, calls).await;
             drop(permit);
         };
         // Box the future, because wrapping it would double its size, and there are thousands of
         // mostly idle connections.
-        connections.spawn(end.clone().run_until_cancelled_owned(Box::pin(connection)));
+        let connection = end.clone().run_until_cancelled_owned(Box::pin(connection));
+        connections.spawn(async move { small_calls.run(connection).await });
     }
     drop(port);
     connections.close();
-    if tokio::time::timeout(grace, connections.wait()).await.is_err() {
+    if tokio::time::timeout(options.grace, connections.wait()).await.is_err() {
         end.cancel();
         connections.wait().await;
     }
 }
 
-fn builder(options: &ServeOptions, streams: u32) -> Builder<TokioExecutor> {
-    let mut builder = Builder::new(TokioExecutor::new());
+fn builder(options: &ServeOptions, streams: u32, executor: SmallCalls) -> Builder<SmallCalls> {
+    let mut builder = Builder::new(executor);
     builder
         .http1()
         .timer(TokioTimer::new())
@@ -248,10 +266,9 @@ fn builder(options: &ServeOptions, streams: u32) -> Builder<TokioExecutor> {
 async fn serve_one<S, B>(
     arrival: AcceptedConnection,
     service: impl Fn(&ConnInfo) -> S,
-    builder: Builder<TokioExecutor>,
-    endpoint: &'static str,
-    pings: PingPolicy,
-    shutdown: CancellationToken,
+    streams: u32,
+    options: &ServeOptions,
+    small_calls: SmallCalls,
 ) where
     S: hyper::service::Service<Request<Incoming>, Response = Response<B>> + Send + 'static,
     S::Error: Into<Box<dyn std::error::Error + Send + Sync>>,
@@ -259,6 +276,7 @@ async fn serve_one<S, B>(
     B: http_body::Body<Data = bytes::Bytes> + Send + 'static,
     B::Error: Into<Box<dyn std::error::Error + Send + Sync>>,
 {
+    let ServeOptions { endpoint, pings, shutdown, .. } = options;
     let stream = match shutdown.run_until_cancelled(Box::pin(arrival.open())).await {
         Some(Ok(stream)) => stream,
         Some(Err(refused)) => return log_rejected(&refused, endpoint),
@@ -272,7 +290,9 @@ async fn serve_one<S, B>(
         disconnected: CancellationToken::new(),
         continuation: Arc::default(),
         closing: shutdown.child_token(),
+        small_calls: small_calls.clone(),
     };
+    let builder = builder(options, streams, small_calls);
     let (service, pings) = (service(&conn), pings.tracker(conn.is_tls));
     let (io, client) = MonitoredConn::new(PingEnforcer::new(
         H2Compat::new(Cork::new(stream)),
@@ -313,7 +333,7 @@ async fn drive<C: Future, I: AsyncRead + Unpin>(
 ) -> C::Output {
     poll_fn(|cx| {
         let ended = connection.as_mut().poll(cx);
-        if ended.is_pending() && !disconnected.is_cancelled() && client.poll_closed(cx).is_ready() {
+        if ended.is_pending() && client.poll_closed(cx).is_ready() {
             disconnected.cancel();
         }
         ended

@@ -254,7 +254,7 @@ pub async fn admit(server: &Server, cost: u64) -> Result<(), Error> {
         // All members would reject the write at apply time; rejecting it here keeps it out of the
         // log of a full disk. Catch up first, since the alarm may just have been disarmed
         // elsewhere.
-        server.read.linearizable().await?;
+        Box::pin(server.read.linearizable()).await?;
         // In the same order as at apply time.
         for (alarm, rejection) in
             [(AlarmType::Corrupt, Rejection::Corrupt), (AlarmType::Nospace, Rejection::NoSpace)]

@@ -186,10 +186,15 @@ impl ReadIndex {
     /// Like [`Self::linearizable`]. Once a quorum has confirmed the index, it waits for at most
     /// `apply_timeout` until this member has applied it.
     pub async fn linearizable_within(&self, apply_timeout: Option<Duration>) -> Result<(), Error> {
-        let inner = &*self.0;
-        if inner.consensus.single_member_term().is_some() {
+        if self.0.consensus.single_member_term().is_some() {
             return Ok(());
         }
+        // Boxed, because the future of every read would contain it, and be copied several times.
+        Box::pin(self.catch_up(apply_timeout)).await
+    }
+
+    async fn catch_up(&self, apply_timeout: Option<Duration>) -> Result<(), Error> {
+        let inner = &*self.0;
         let deadline = Instant::now() + inner.request_timeout;
         let index = inner.index_until(deadline).await?;
         if inner.waiters.applied_index() >= index {

@@ -14,7 +14,7 @@ use rusd_server::limits::InFlightPermits;
 use rusd_watch::client_stats::{ClientConn, ClientCounter};
 use std::pin::Pin;
 use std::sync::Arc;
-use std::task::{Context, Poll, ready};
+use std::task::{Context, Poll, Waker, ready};
 use tokio_util::sync::WaitForCancellationFutureOwned;
 use tonic::{Code, Status};
 
@@ -57,8 +57,10 @@ impl Body for RequestBody {
 }
 
 /// A request body that counts bytes and messages.
-pub struct MeteredRequest<B> {
+pub struct MeteredRequest<B: Body> {
     body: B,
+    /// What [`Self::peek_whole`] has read, and the next poll returns.
+    peeked: Option<Option<Result<Frame<Bytes>, B::Error>>>,
     metrics: Arc<Metrics>,
     method: Option<Arc<Method>>,
     messages: MessageCounter,
@@ -68,7 +70,7 @@ pub struct MeteredRequest<B> {
     writer: Option<Arc<ClientConn>>,
 }
 
-impl<B> MeteredRequest<B> {
+impl<B: Body> MeteredRequest<B> {
     /// Wraps a request body. `captured` keeps its start for the slow request log.
     pub fn new(
         body: B,
@@ -76,7 +78,8 @@ impl<B> MeteredRequest<B> {
         method: Option<Arc<Method>>,
         captured: Option<Arc<Mutex<CapturedRequest>>>,
     ) -> Self {
-        Self { body, metrics, method, messages: MessageCounter::default(), captured, writer: None }
+        let messages = MessageCounter::default();
+        Self { body, peeked: None, metrics, method, messages, captured, writer: None }
     }
 
     /// Also counts the bytes as written by this client.
@@ -85,7 +88,23 @@ impl<B> MeteredRequest<B> {
     }
 }
 
-impl<B: Body<Data = Bytes> + Unpin> Body for MeteredRequest<B> {
+impl MeteredRequest<RequestBody> {
+    /// Returns the body if all of it has arrived from the network, in one frame. It never waits,
+    /// and the body can still be read afterwards.
+    pub fn peek_whole(&mut self) -> Option<&Bytes> {
+        if !matches!(self.body, RequestBody::Connection(_)) {
+            return None;
+        }
+        let mut cx = Context::from_waker(Waker::noop());
+        if let Poll::Ready(frame) = Pin::new(&mut *self).poll_frame(&mut cx) {
+            self.peeked = Some(frame);
+        }
+        let frame = self.peeked.as_ref()?.as_ref()?.as_ref().ok()?;
+        frame.data_ref().filter(|_| self.body.is_end_stream())
+    }
+}
+
+impl<B: Body<Data = Bytes, Error: Unpin> + Unpin> Body for MeteredRequest<B> {
     type Data = Bytes;
     type Error = B::Error;
 
@@ -93,6 +112,9 @@ impl<B: Body<Data = Bytes> + Unpin> Body for MeteredRequest<B> {
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, B::Error>>> {
+        if let Some(frame) = self.peeked.take() {
+            return Poll::Ready(frame);
+        }
         let frame = ready!(Pin::new(&mut self.body).poll_frame(cx));
         if let Some(Ok(frame)) = &frame
             && let Some(data) = frame.data_ref()
@@ -113,10 +135,10 @@ impl<B: Body<Data = Bytes> + Unpin> Body for MeteredRequest<B> {
         Poll::Ready(frame)
     }
     fn is_end_stream(&self) -> bool {
-        self.body.is_end_stream()
+        self.peeked.is_none() && self.body.is_end_stream()
     }
     fn size_hint(&self) -> SizeHint {
-        self.body.size_hint()
+        if self.peeked.is_some() { SizeHint::default() } else { self.body.size_hint() }
     }
 }
 
@@ -171,7 +193,7 @@ pub struct MeteredResponse {
     /// The concurrency permits that the RPC holds while in flight.
     pub permits: Option<Arc<InFlightPermits>>,
     /// Sent after the last chunk of `large`.
-    trailers: Option<Frame<Bytes>>,
+    trailers: Option<Box<Frame<Bytes>>>,
     ended: bool,
 }
 
@@ -260,7 +282,7 @@ impl MeteredResponse {
             return Poll::Ready(Some(chunk.map(Frame::data)));
         }
         if let Some(trailers) = self.trailers.take() {
-            return Poll::Ready(Some(Ok(trailers)));
+            return Poll::Ready(Some(Ok(*trailers)));
         }
         let Some(frame) = ready!(Pin::new(&mut self.body).poll_frame(cx)) else {
             return Poll::Ready(None);
@@ -270,7 +292,8 @@ impl MeteredResponse {
                 large.put(data);
                 // The encoder's buffer shares this memory. Drop it, or eviction would free nothing.
                 if let Poll::Ready(Some(Ok(trailers))) = Pin::new(&mut self.body).poll_frame(cx) {
-                    (self.trailers, self.body) = (Some(trailers), tonic::body::Body::empty());
+                    self.trailers = Some(Box::new(trailers));
+                    self.body = tonic::body::Body::empty();
                 }
                 chunk().map(|chunk| chunk.map(Frame::data))
             }

@@ -41,6 +41,8 @@ pub enum ResponseFuture {
         metrics: Arc<Metrics>,
         /// The client to which the bytes are attributed.
         caller: Option<Arc<ClientConn>>,
+        /// Whether it may run in its connection's task.
+        is_small: bool,
     },
 }
 
@@ -67,15 +69,22 @@ impl ResponseFuture {
             timed,
             metrics,
             caller: None,
+            is_small: false,
         }
     }
 
-    /// Attributes the sent bytes to this client.
-    pub fn for_client(mut self, client: Option<Arc<ClientConn>>) -> Self {
-        if let Self::Grpc { caller, .. } = &mut self {
+    /// Attributes the sent bytes to this client. A `small` call may run in its connection's task.
+    pub fn for_client(mut self, client: Option<Arc<ClientConn>>, small: bool) -> Self {
+        if let Self::Grpc { caller, is_small, .. } = &mut self {
             *caller = client;
+            *is_small = small;
         }
         self
+    }
+
+    /// Whether it may run in its connection's task.
+    pub fn is_small(&self) -> bool {
+        matches!(self, Self::Grpc { is_small: true, .. })
     }
 }
 
@@ -92,7 +101,7 @@ impl Future for ResponseFuture {
                 Poll::Ready(Ok(response
                     .map(|body| ResponseBody::Grpc(MeteredResponse::new(body, None, None, None)))))
             }
-            Self::Grpc { call, method, leader_lost, timed, metrics, caller } => {
+            Self::Grpc { call, method, leader_lost, timed, metrics, caller, .. } => {
                 let Poll::Ready(Ok(mut response)) = call.as_mut().poll(cx) else {
                     // Leader loss also ends a stream that has sent no response, and so no headers,
                     // yet.

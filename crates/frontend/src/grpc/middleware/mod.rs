@@ -2,7 +2,7 @@
 //! service.
 //!
 //! ```text
-//! connection -> Middleware -> prechecks -> services -> response future -> response body
+//! connection -> Middleware -> prechecks -> direct call or tonic -> response future -> body
 //!                 |  ^
 //!                 |  '- the JSON gateway, an HTTP route that calls back in-process
 //!                 '---> HTTP routes: everything that is not gRPC
@@ -31,9 +31,10 @@ pub use self::services::CallFuture;
 use self::services::Services;
 use self::slow_log::RequestTimer;
 use self::traced::RpcSpan;
-use super::Api;
 use super::deadline;
+use super::direct::DirectMethod;
 use super::transport::{self, ContentType};
+use super::{Api, find_header};
 use crate::metrics::Metrics;
 use axum::Router;
 use http::{Extensions, HeaderValue, Request, Response, Version};
@@ -211,9 +212,7 @@ impl Middleware {
         method.started.inc();
         let traced =
             self.spans.as_ref().and_then(|spans| RpcSpan::begin(spans, &mut request, self.local));
-        let version = request
-            .headers()
-            .get("client-api-version")
+        let version = find_header(request.headers(), "client-api-version")
             .map(HeaderValue::as_bytes)
             .unwrap_or_default();
         let services = if is_v3_8_or_later(version) { &self.services_v3_8 } else { &self.services };
@@ -257,9 +256,9 @@ impl Middleware {
             MeteredRequest::new(body, self.metrics.clone(), Some(method.clone()), captured)
                 .written_by(writer)
         });
-        let call = match in_flight::is_limited(&self.server.limits, &method.path) {
-            true => in_flight::call(services.clone(), request, caller.clone()),
-            false => services.call(request),
+        let (call, is_small) = match in_flight::is_limited(&self.server.limits, &method.path) {
+            true => (in_flight::call(services.clone(), request, caller.clone()), false),
+            false => dispatch(services, request),
         };
         let call = if let Some(audit) = audit { audited(call, audit) } else { call };
         let call = if let Some(traced) = traced { traced.instrument(call) } else { call };
@@ -271,7 +270,7 @@ impl Middleware {
             self.metrics.clone(),
             deadline,
         )
-        .for_client(caller)
+        .for_client(caller, is_small)
     }
 
     /// Returns the client to which an RPC is attributed.
@@ -292,6 +291,22 @@ impl Middleware {
             },
         )
     }
+}
+
+/// Calls a handler directly if possible, and otherwise through tonic. Also returns whether the call
+/// is small enough for its connection's task. A direct one is, since a frame has at most 16 KiB.
+fn dispatch(
+    services: &Services,
+    request: Request<MeteredRequest<RequestBody>>,
+) -> (CallFuture, bool) {
+    let (mut head, mut body) = request.into_parts();
+    if let Some(method) = DirectMethod::of(&head)
+        && let Some(whole) = body.peek_whole()
+        && let Some(call) = method.call(services.api(), &mut head, whole)
+    {
+        return (call, true);
+    }
+    (services.call(Request::from_parts(head, body)), false)
 }
 
 /// Completes an RPC's audit record when its response begins.

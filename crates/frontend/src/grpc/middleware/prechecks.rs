@@ -1,6 +1,7 @@
 //! Pre-checks before an RPC reaches its service: a learner or a damaged member serves only a few
 //! methods, and a client that requires a leader (`hasleader`) is rejected while there is none.
 
+use crate::grpc::find_header;
 use crate::metrics::{CallKind, Method, Metrics};
 use http::Request;
 use parking_lot::Mutex;
@@ -84,7 +85,7 @@ impl Prechecks {
         };
         self.metrics.clients.count(version, method.kind == CallKind::Unary);
         let requires_leader =
-            request.headers().get("hasleader").is_some_and(|value| value == "true");
+            find_header(request.headers(), "hasleader").is_some_and(|value| value == "true");
         if !requires_leader {
             return Ok(cancel);
         }

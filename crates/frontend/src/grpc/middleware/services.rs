@@ -1,6 +1,7 @@
 //! Routes RPCs to services. KV and Lease are called directly; the others go through tonic's router,
 //! which allocates a string for each path.
 
+use crate::grpc::direct::ENCODE_BYTES_MAX;
 use crate::grpc::{Api, range};
 use bytes::Bytes;
 use futures::future::BoxFuture;
@@ -38,7 +39,7 @@ macro_rules! with_limits {
     ($server:expr, $config:expr) => {
         $server
             .max_decoding_message_size(decode_bytes_max($config))
-            .max_encoding_message_size(i32::MAX as usize)
+            .max_encoding_message_size(ENCODE_BYTES_MAX)
             .accept_compressed(CompressionEncoding::Gzip)
             .send_compressed(CompressionEncoding::Gzip)
     };
@@ -83,7 +84,7 @@ impl Services {
     }
 
     /// Returns the state shared by the services.
-    pub fn api(&self) -> &Api {
+    pub fn api(&self) -> &Arc<Api> {
         &self.api
     }
 
