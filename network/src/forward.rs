@@ -1,21 +1,28 @@
-//! Proposal forwarding: a follower sends its proposals to the leader in batches, over one stream.
+//! Hands this member's proposals to the leader in batches. A follower sends them over one stream,
+//! and the leader passes them to its own log. `pace.rs` decides when a batch leaves.
 //!
-//! Proposals wait in a bounded queue (backpressure). The stream to the current leader dequeues only
-//! once it is open, so a queued proposal can still go to the next leader. A dequeued proposal is
-//! never resent from here, because only a rejection proves that it wasn't appended. The leader
-//! stops reading at a damaged batch, and so rejects all proposals from there on.
+//! Proposals wait in a bounded queue (backpressure). They are dequeued only once a stream is open
+//! and has room, so a queued proposal can still go to the next leader. One task owns the queue, so
+//! a stream that a former leader no longer reads cannot block it. A dequeued proposal is never
+//! resent from here, because only a rejection proves that it wasn't appended. The leader stops
+//! reading at a damaged batch, and so rejects all proposals from there on.
 //!
 //! The queue and the batches are bounded in count and in bytes. A large proposal gets its own
 //! batch, so that every valid proposal gets through, however much else is queued.
 
 use crate::channel::{PeerLinks, TrafficClass};
+use crate::pace::{Hold, MAX_PAUSE, Pace};
 use crate::pb;
-use futures::{Stream, StreamExt, stream};
+use futures::future::BoxFuture;
+use futures::{StreamExt, stream};
+use rusd_storage::command::EncodedProposal;
 use std::collections::VecDeque;
+use std::pin::pin;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::time::Duration;
-use tokio::sync::{Mutex, OwnedMutexGuard, OwnedSemaphorePermit, Semaphore, mpsc, oneshot, watch};
-use tokio_util::sync::CancellationToken;
+use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, mpsc, watch};
+use tokio::time::Instant;
 
 /// Maximum number of queued proposals.
 const MAX_QUEUED_PROPOSALS: usize = 8192;
@@ -27,13 +34,35 @@ const MAX_BATCH_PROPOSALS: usize = 256;
 const MAX_BATCH_BYTES: usize = 1 << 20;
 /// Delay between attempts to reach the same leader.
 const RETRY_DELAY: Duration = Duration::from_millis(50);
+/// A proposal of this size is worth a hand-over of its own, so its arrival ends a wait.
+const LARGE_PROPOSAL_BYTES: usize = 4 << 10;
 
-/// Callbacks for proposals that certainly or possibly were not appended.
-pub trait ForwardFailures: Send + Sync + 'static {
+/// The member whose proposals these are.
+pub trait ProposalSource: Send + Sync + 'static {
     /// The leader rejected the proposal.
     fn refused(&self, sequence: u64, refusal: pb::Refusal, leader: u64);
     /// The stream to the leader broke. The outcome of the proposals sent on it is unknown.
     fn broken(&self);
+    /// Appends proposals to this member's own log, or refuses them if it is not the leader.
+    fn append(&self, batch: Vec<QueuedProposal>) -> BoxFuture<'_, ()>;
+    /// The number of requests that wait for a result.
+    fn in_flight(&self) -> usize;
+}
+
+/// A proposal on its way to the leader.
+pub struct QueuedProposal {
+    /// Identifies it among this process's proposals.
+    pub sequence: u64,
+    /// The only term in which it is valid.
+    pub term: u64,
+    /// The proposal.
+    pub proposal: EncodedProposal,
+}
+
+impl QueuedProposal {
+    fn len(&self) -> usize {
+        self.proposal.bytes().len()
+    }
 }
 
 /// The sending side of the queue. Cheap to clone.
@@ -42,57 +71,96 @@ pub struct Forwarder {
     queue: mpsc::Sender<Queued>,
     /// Free capacity of the queue, in KiB.
     space: Arc<Semaphore>,
+    holding: Arc<Holding>,
 }
 
 /// A proposal with its share of the queue's capacity.
 struct Queued {
-    proposal: pb::ForwardedProposal,
-    _reserved: OwnedSemaphorePermit,
+    proposal: QueuedProposal,
+    _reserved: Option<OwnedSemaphorePermit>,
+}
+
+/// Lets the senders end a [`Hold`]. If they miss it, it ends at its deadline.
+#[derive(Default)]
+struct Holding {
+    /// How many proposals end it; 0 while there is none.
+    proposals: AtomicUsize,
+    ended: Notify,
 }
 
 /// The receiving side of the queue.
 struct Queue {
     queued: mpsc::Receiver<Queued>,
-    /// A dequeued proposal that didn't fit into the last batch.
+    /// A dequeued proposal that begins the next batch.
     next: Option<Queued>,
+    holding: Arc<Holding>,
+    pace: Pace,
+    source: Arc<dyn ProposalSource>,
 }
 
 /// The batch number and the sequence of the latest proposals on one stream.
 #[derive(Default)]
-struct SentProposals(parking_lot::Mutex<VecDeque<(u64, u64)>>);
+struct SentProposals(VecDeque<(u64, u64)>);
 
 impl SentProposals {
     /// Numbers a batch, and remembers its proposals.
-    fn request(&self, proposals: Vec<pb::ForwardedProposal>) -> pb::ForwardRequest {
-        let mut sent = self.0.lock();
+    fn request(&mut self, proposals: Vec<QueuedProposal>) -> pb::ForwardRequest {
+        let sent = &mut self.0;
         let number = sent.back().map_or(1, |(last, _)| last + 1);
         let forgotten = (sent.len() + proposals.len()).saturating_sub(MAX_QUEUED_PROPOSALS);
         sent.drain(..forgotten);
         sent.extend(proposals.iter().map(|proposal| (number, proposal.sequence)));
-        pb::ForwardRequest { proposals, number }
+        let proposals = proposals.into_iter().map(|QueuedProposal { sequence, term, proposal }| {
+            pb::ForwardedProposal { sequence, term, proposal: proposal.into_bytes() }
+        });
+        pb::ForwardRequest { proposals: proposals.collect(), number }
     }
 }
 
 impl Queue {
     /// Waits for proposals and returns one batch, which is empty only once the queue is closed.
     /// Cancel safe.
-    async fn take(&mut self) -> Vec<pb::ForwardedProposal> {
+    async fn take(&mut self) -> Vec<QueuedProposal> {
         if self.next.is_none() {
             self.next = self.queued.recv().await;
         }
+        if self.next.as_ref().is_some_and(|next| next.proposal.len() < LARGE_PROPOSAL_BYTES)
+            && let Some(hold) = self.pace.hold(Instant::now())
+        {
+            self.wait_for_more(hold).await;
+        }
         // No await from here on, so the future can't be dropped while it holds proposals.
-        let (mut batch, mut bytes) = (Vec::new(), 0);
-        while let Some(Queued { proposal, .. }) = self.next.take_if(|next| {
-            batch.is_empty() || bytes + next.proposal.proposal.len() <= MAX_BATCH_BYTES
-        }) {
-            bytes += proposal.proposal.len();
+        let mut batch = Vec::with_capacity(MAX_BATCH_PROPOSALS.min(self.queued.len() + 1));
+        let mut bytes = 0;
+        while let Some(Queued { proposal, .. }) = self
+            .next
+            .take_if(|next| batch.is_empty() || bytes + next.proposal.len() <= MAX_BATCH_BYTES)
+        {
+            bytes += proposal.len();
             batch.push(proposal);
             if batch.len() == MAX_BATCH_PROPOSALS {
                 break;
             }
             self.next = self.queued.try_recv().ok();
         }
+        self.pace.record(batch.len(), self.source.in_flight(), Instant::now());
         batch
+    }
+
+    async fn wait_for_more(&self, hold: Hold) {
+        let proposals = hold.proposals.min(MAX_BATCH_PROPOSALS);
+        let mut ended = pin!(self.holding.ended.notified());
+        self.holding.proposals.store(proposals, Relaxed);
+        let mut queued = self.queued.len();
+        while queued < proposals {
+            let until = hold.until.min(Instant::now() + MAX_PAUSE);
+            let is_ended = tokio::time::timeout_at(until, &mut ended).await.is_ok();
+            let before = std::mem::replace(&mut queued, self.queued.len());
+            if is_ended || until == hold.until || queued == before {
+                break;
+            }
+        }
+        self.holding.proposals.store(0, Relaxed);
     }
 }
 
@@ -102,38 +170,43 @@ impl Forwarder {
     pub fn new(
         links: Arc<PeerLinks>,
         leader: watch::Receiver<u64>,
-        refusals: Arc<dyn ForwardFailures>,
+        source: Arc<dyn ProposalSource>,
     ) -> (Self, impl Future<Output = ()> + Send + 'static) {
-        let (queue, queued) = mpsc::channel(MAX_QUEUED_PROPOSALS);
-        let pump = ForwardTask {
-            links,
-            leader,
-            refusals,
-            queue: Arc::new(Mutex::new(Queue { queued, next: None })),
-        };
-        (Self { queue, space: Arc::new(Semaphore::new(MAX_QUEUED_BYTES >> 10)) }, pump.run())
+        let (forwarder, queue) = Self::with_queue(source.clone());
+        let task = ForwardTask { links, leader, source, queue };
+        (forwarder, task.run())
     }
 
-    /// Queues a proposal that is valid only in `term`; waits while the queue is full.
+    fn with_queue(source: Arc<dyn ProposalSource>) -> (Self, Queue) {
+        let (queue, queued) = mpsc::channel(MAX_QUEUED_PROPOSALS);
+        let space = Arc::new(Semaphore::new(MAX_QUEUED_BYTES >> 10));
+        let holding = Arc::<Holding>::default();
+        let forwarder = Self { queue, space, holding: holding.clone() };
+        (forwarder, Queue { queued, next: None, holding, pace: Pace::new(Instant::now()), source })
+    }
+
+    /// Queues a proposal; waits while the queue is full.
     ///
     /// # Errors
     /// The forwarder is closed, because this member is stopping.
-    pub async fn send(
-        &self,
-        sequence: u64,
-        term: u64,
-        proposal: bytes::Bytes,
-    ) -> Result<(), Closed> {
-        let permits = proposal.len().min(MAX_QUEUED_BYTES) >> 10;
-        let reserved =
-            Arc::clone(&self.space).acquire_many_owned(permits as u32).await.expect("never closed");
-        self.queue
-            .send(Queued {
-                proposal: pb::ForwardedProposal { sequence, proposal, term },
-                _reserved: reserved,
-            })
-            .await
-            .map_err(|_| Closed)
+    pub async fn send(&self, proposal: QueuedProposal) -> Result<(), Closed> {
+        let bytes = proposal.len();
+        let reserved = match (bytes.min(MAX_QUEUED_BYTES) >> 10) as u32 {
+            0 => None,
+            kib => Some(self.space.clone().acquire_many_owned(kib).await.expect("never closed")),
+        };
+        self.queue.send(Queued { proposal, _reserved: reserved }).await.map_err(|_| Closed)?;
+        let wanted = self.holding.proposals.load(Relaxed);
+        let queued = MAX_QUEUED_PROPOSALS - self.queue.capacity();
+        if wanted > 0 && (queued >= wanted || bytes >= LARGE_PROPOSAL_BYTES) {
+            self.flush();
+        }
+        Ok(())
+    }
+
+    /// Lets the queued proposals leave without waiting for more.
+    pub fn flush(&self) {
+        self.holding.ended.notify_waiters();
     }
 }
 
@@ -145,8 +218,8 @@ pub struct Closed;
 struct ForwardTask {
     links: Arc<PeerLinks>,
     leader: watch::Receiver<u64>,
-    refusals: Arc<dyn ForwardFailures>,
-    queue: Arc<Mutex<Queue>>,
+    source: Arc<dyn ProposalSource>,
+    queue: Queue,
 }
 
 impl ForwardTask {
@@ -158,7 +231,7 @@ impl ForwardTask {
                 Err(_) => return,
             };
             if leader == me {
-                self.reject_queued(me).await;
+                self.append_locally(me).await;
             } else if !self.serve(leader).await {
                 let _ = tokio::time::timeout(RETRY_DELAY, leader_changed(&mut self.leader, leader))
                     .await;
@@ -166,32 +239,25 @@ impl ForwardTask {
         }
     }
 
-    /// Runs while this member is the leader. Proposals queued for another leader weren't appended
-    /// anywhere, so they are rejected and their proposers retry.
-    async fn reject_queued(&mut self, me: u64) {
-        let mut queue = self.queue.lock().await;
+    /// Runs while this member is the leader.
+    async fn append_locally(&mut self, me: u64) {
         loop {
             let proposals = tokio::select! {
-                proposals = queue.take() => proposals,
+                proposals = self.queue.take() => proposals,
                 () = leader_changed(&mut self.leader, me) => return,
             };
             if proposals.is_empty() {
                 return;
             }
-            for proposal in proposals {
-                self.refusals.refused(proposal.sequence, pb::Refusal::NotLeader, me);
-            }
+            self.source.append(proposals).await;
         }
     }
 
     /// Has the proposals after batch `last_read` sent again. Their stream must be closed.
-    async fn reject_unread(&self, leader: u64, sent: &SentProposals, last_read: u64) {
+    fn reject_unread(&self, leader: u64, sent: SentProposals, last_read: u64) {
         self.links.reconnect(leader, TrafficClass::Forward);
-        // The stream holds the queue until it has taken its last batch.
-        drop(tokio::time::timeout(RETRY_DELAY, self.queue.lock()).await);
-        let sent = std::mem::take(&mut *sent.0.lock());
-        for (_, sequence) in sent.into_iter().filter(|(number, _)| *number > last_read) {
-            self.refusals.refused(sequence, pb::Refusal::NotLeader, leader);
+        for (_, sequence) in sent.0.into_iter().filter(|(number, _)| *number > last_read) {
+            self.source.refused(sequence, pb::Refusal::NotLeader, leader);
         }
     }
 
@@ -200,19 +266,8 @@ impl ForwardTask {
     async fn serve(&mut self, leader: u64) -> bool {
         let route = self.links.route(leader, TrafficClass::Forward);
         let Ok((mut client, replaced)) = route.map(|route| route.current()) else { return false };
-        let end = CancellationToken::new();
-        let close_guard = end.clone().drop_guard();
-        let (open_gate, gate) = oneshot::channel();
-        let metrics = self.links.metrics(leader);
-        let sent = Arc::new(SentProposals::default());
-        let batches = batches(self.queue.clone(), gate, end).map({
-            let sent = sent.clone();
-            move |proposals| {
-                metrics.sent_proposals.add(proposals.len() as u64);
-                sent.request(proposals)
-            }
-        });
-        let request = self.links.request(leader, batches);
+        let (sender, mut batches) = mpsc::channel(1);
+        let request = self.links.request(leader, stream::poll_fn(move |cx| batches.poll_recv(cx)));
         // Opening may queue behind an earlier stream's data, and fails with the connection.
         let opened = client.forward(request);
         let mut responses = match tokio::select! {
@@ -227,33 +282,46 @@ impl ForwardTask {
                 return false;
             }
         };
-        let _ = open_gate.send(());
-        let mut close_guard = Some(close_guard);
+        let metrics = self.links.metrics(leader);
+        let mut sent = SentProposals::default();
+        // Dropping it ends the stream.
+        let mut sender = Some(sender);
         loop {
+            // This loses no proposal if it is cancelled, because it does not wait once it has some.
+            let send_batch = async {
+                let room = sender.as_ref()?.reserve().await.ok()?;
+                let proposals = Some(self.queue.take().await).filter(|batch| !batch.is_empty())?;
+                metrics.sent_proposals.add(proposals.len() as u64);
+                room.send(sent.request(proposals));
+                Some(())
+            };
+            // Sending comes last, because a batch for a former leader would be lost.
             let answer = tokio::select! {
-                answer = responses.next() => answer,
+                biased;
                 () = leader_changed(&mut self.leader, leader) => return true,
-                () = replaced.cancelled(), if close_guard.is_some() => {
+                answer = responses.next() => answer,
+                () = replaced.cancelled(), if sender.is_some() => {
                     // On the old route the leader still handles all that was sent, and then closes
                     // the stream.
-                    close_guard = None;
+                    sender = None;
                     continue;
                 }
+                Some(()) = send_batch => continue,
             };
             match answer {
                 Some(Ok(pb::ForwardResponse { damaged_after: Some(last_read), .. })) => {
-                    drop((close_guard, responses));
-                    self.reject_unread(leader, &sent, last_read).await;
+                    drop((sender, responses));
+                    self.reject_unread(leader, sent, last_read);
                     return false;
                 }
                 Some(Ok(message)) => {
                     for refusal in message.refusals {
-                        self.refusals.refused(refusal.sequence, refusal.refusal(), refusal.leader);
+                        self.source.refused(refusal.sequence, refusal.refusal(), refusal.leader);
                     }
                 }
-                None if close_guard.is_none() => return true,
+                None if sender.is_none() => return true,
                 Some(Err(_)) | None => {
-                    self.refusals.broken();
+                    self.source.broken();
                     return false;
                 }
             }
@@ -268,57 +336,43 @@ async fn leader_changed(watch: &mut watch::Receiver<u64>, leader: u64) {
     }
 }
 
-/// Yields batches from the queue, from when the stream is open until `end`.
-fn batches(
-    queue: Arc<Mutex<Queue>>,
-    gate: oneshot::Receiver<()>,
-    end: CancellationToken,
-) -> impl Stream<Item = Vec<pb::ForwardedProposal>> + Send {
-    enum State {
-        Waiting(Arc<Mutex<Queue>>, oneshot::Receiver<()>),
-        Open(OwnedMutexGuard<Queue>),
-    }
-    stream::unfold((State::Waiting(queue, gate), end), |(state, end)| async move {
-        let open = async {
-            let mut guard = match state {
-                State::Waiting(queue, gate) => {
-                    gate.await.ok()?;
-                    queue.lock_owned().await
-                }
-                State::Open(guard) => guard,
-            };
-            let proposals = guard.take().await;
-            (!proposals.is_empty()).then_some((proposals, guard))
-        };
-        // Check `end` first, because a batch dequeued after it would be lost. `take` is cancel
-        // safe.
-        let (message, guard) = tokio::select! {
-            biased;
-            () = end.cancelled() => return None,
-            taken = open => taken?,
-        };
-        Some((message, (State::Open(guard), end)))
-    })
-    .fuse()
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::RECEIVE_LIMIT_BYTES;
     use prost::Message;
+    use rusd_storage::command::{EntryPayloadKind, Proposal, Put, proposal::Command};
+
+    /// A member with this many requests in flight.
+    struct Clients(usize);
+
+    impl ProposalSource for Clients {
+        fn refused(&self, _: u64, _: pb::Refusal, _: u64) {}
+        fn broken(&self) {}
+        fn append(&self, _: Vec<QueuedProposal>) -> BoxFuture<'_, ()> {
+            Box::pin(async {})
+        }
+        fn in_flight(&self) -> usize {
+            self.0
+        }
+    }
+
+    async fn send(forwarder: &Forwarder, sizes: &[usize]) {
+        for (sequence, bytes) in (0..).zip(sizes) {
+            let put = Put { value: vec![7; *bytes].into(), ..Put::default() };
+            let proposal = Proposal { command: Some(Command::Put(put)), ..Proposal::default() };
+            let proposal = EncodedProposal::of(&proposal, EntryPayloadKind::Command);
+            let queued = QueuedProposal { sequence, term: 1, proposal: proposal.expect("valid") };
+            forwarder.send(queued).await.expect("the queue is open");
+        }
+    }
 
     /// The number of proposals in each batch, for proposals of these sizes.
     async fn messages(sizes: &[usize]) -> Vec<usize> {
-        let (sender, queued) = mpsc::channel(MAX_QUEUED_PROPOSALS);
-        let (mut queue, space) = (Queue { queued, next: None }, Arc::new(Semaphore::new(0)));
-        for (sequence, bytes) in (0..).zip(sizes) {
-            let proposal =
-                pb::ForwardedProposal { sequence, proposal: vec![7; *bytes].into(), term: 1 };
-            let _reserved = Arc::clone(&space).acquire_many_owned(0).await.expect("never closed");
-            assert!(sender.send(Queued { proposal, _reserved }).await.is_ok(), "the queue is open");
-        }
-        drop(sender);
+        let (forwarder, mut queue) = Forwarder::with_queue(Arc::new(Clients(1)));
+        forwarder.space.add_permits(sizes.iter().sum());
+        send(&forwarder, sizes).await;
+        drop(forwarder);
         let (mut counts, mut next) = (Vec::new(), 0);
         loop {
             let proposals = queue.take().await;
@@ -332,7 +386,7 @@ mod tests {
             });
             counts.push(proposals.len());
             assert!(
-                pb::ForwardRequest { proposals, number: 1 }.encoded_len() <= RECEIVE_LIMIT_BYTES,
+                SentProposals::default().request(proposals).encoded_len() <= RECEIVE_LIMIT_BYTES,
                 "a message exceeds the receive limit"
             );
         }
@@ -344,5 +398,40 @@ mod tests {
         assert_eq!(messages(&[400_000, 400_000, 400_000, 3 << 20, 10, 10]).await, [2, 1, 1, 2]);
         assert_eq!(messages(&[10; 600]).await, [256, 256, 88]);
         assert_eq!(messages(&[]).await, [0; 0]);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_hold_ends_with_a_full_batch_a_large_proposal_or_a_pause() {
+        for (more, is_early) in [(&[10; 255][..], true), (&[5000], true), (&[10], false)] {
+            let (forwarder, mut queue) = Forwarder::with_queue(Arc::new(Clients(400)));
+            send(&forwarder, &[10; 100]).await;
+            assert_eq!(queue.take().await.len(), 100);
+            send(&forwarder, &[10]).await;
+            let began = Instant::now();
+            // A cancelled wait loses no proposal.
+            assert!(futures::poll!(std::pin::pin!(queue.take())).is_pending());
+            let (batch, ()) = tokio::join!(biased; queue.take(), send(&forwarder, more));
+            assert_eq!(batch.len() + queue.queued.len(), 1 + more.len());
+            assert_eq!(began.elapsed().is_zero(), is_early, "{} more", more.len());
+            assert!(began.elapsed() <= MAX_PAUSE * 2);
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_trickle_does_not_prolong_a_hold() {
+        let (forwarder, mut queue) = Forwarder::with_queue(Arc::new(Clients(900)));
+        send(&forwarder, &[10; 100]).await;
+        queue.take().await;
+        let hold = queue.pace.hold(Instant::now()).expect("many clients are writing");
+        let trickle = async {
+            loop {
+                send(&forwarder, &[10]).await;
+                tokio::time::sleep(MAX_PAUSE / 5).await;
+            }
+        };
+        tokio::select! {
+            _ = queue.take() => assert_eq!(Instant::now(), hold.until),
+            () = trickle => {}
+        }
     }
 }

@@ -128,6 +128,8 @@ pub struct State {
     /// The limits, for the same reason.
     limits: Arc<Limits>,
     revision: watch::Sender<i64>,
+    /// Whether `revision` has changed since its subscribers were last woken.
+    has_unannounced: AtomicBool,
     /// Publication times of the revisions that the watch dispatcher hasn't read yet.
     unread: PublishTimer,
     members: watch::Sender<u64>,
@@ -146,6 +148,7 @@ impl State {
             auth,
             limits,
             revision,
+            has_unannounced: AtomicBool::new(false),
             unread,
             members: watch::channel(0).0,
             delta_entries: DeltaEntries::default(),
@@ -367,7 +370,12 @@ impl State {
         self.parts().log.flush();
     }
 
-    /// Applies one entry. Apply thread only.
+    /// Wakes the subscribers of [`Self::revision`], once for a whole batch of entries.
+    pub(crate) fn announce(&self) {
+        self.revision.send_if_modified(|_| self.has_unannounced.swap(false, Ordering::Relaxed));
+    }
+
+    /// Applies one entry. Apply thread only, which must call [`Self::announce`] before it waits.
     ///
     /// # Errors
     /// The node is broken, or the command is unknown to this version.
@@ -435,7 +443,11 @@ impl State {
             if let Some((watch, took)) = took.filter(|_| is_new) {
                 self.unread.published(revision, watch, took);
             }
-            is_new
+            if is_new {
+                self.has_unannounced.store(true, Ordering::Relaxed);
+            }
+            // `announce` wakes the subscribers.
+            false
         });
         if changes_cluster || reader.is_some_and(|reader| reader != self.oldest_reader()) {
             self.members.send_modify(|count| *count += 1);

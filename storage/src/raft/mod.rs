@@ -51,8 +51,8 @@ pub trait ResultSink: Send + Sync + 'static {
     fn token_changed(&self, _position: LogPosition, _change: TokenChange<'_>) {}
     /// A proposal was applied without a rejection. Called before `applied` for the same entry.
     fn accepted(&self, _position: LogPosition, _proposal: &crate::command::Proposal) {}
-    /// Everything up to `applied` is published. Called once per batch, after the
-    /// results of the batch.
+    /// Everything up to `applied` is published. Called after the results of each batch, and
+    /// before an entry that may be slow.
     fn advanced(&self, applied: LogPosition);
     /// A snapshot up to `applied` was installed. The results of the entries that it covers are not
     /// known on this member.

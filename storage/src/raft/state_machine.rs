@@ -121,8 +121,16 @@ impl StateMachine {
 
     /// Reports that a batch is published up to `applied`.
     fn advanced(&self, applied: LogPosition) {
+        self.state.announce();
         self.sole.applied(applied, || self.membership().membership().clone());
         self.sink.advanced(applied);
+    }
+
+    /// Reports the batch so far, so that its clients and watchers do not wait for a slow entry.
+    fn report_earlier(&self) {
+        if let Some(applied) = self.state.applied() {
+            self.advanced(applied);
+        }
     }
 
     /// Takes the next entry from openraft, and applies it unless apply is paused.
@@ -166,6 +174,7 @@ impl StateMachine {
             .as_ref()
             .is_some_and(|command| command.bytes().len() >= LARGE_COMMAND_BYTES)
         {
+            self.report_earlier();
             run_blocking(|| self.apply_payload(at, entry.payload))?;
         } else {
             self.apply_payload(at, entry.payload)?;
@@ -221,6 +230,9 @@ impl StateMachine {
             proposal.filter(|proposal| proposal.term == 0 || proposal.term == at.term);
         let membership = payload.membership.as_ref().map(membership_to_state);
         let may_block = proposal.as_ref().is_some_and(|proposal| self.is_expensive(proposal));
+        if may_block {
+            self.report_earlier();
+        }
         let apply = || {
             match proposal.as_mut().map_or(Ok(None), |proposal| self.prepare(at, proposal)) {
                 Ok(None) => return self.state.apply(at, proposal.as_ref(), membership),

@@ -1,16 +1,25 @@
 //! Proposal wait list: a waiter is a request that waits until its entry is applied locally.
+//!
+//! Results are stored entry by entry, but their requests are woken at the end of the batch. So a
+//! connection finds all its results at once, and sends them with one system call.
 
 use parking_lot::Mutex;
 use rusd_storage::command::ApplyResult;
 use rusd_storage::raft::{ProposalLoss, ProposalLossSink, ResultSink};
 use rusd_storage::types::LogPosition;
 use std::collections::HashMap;
+use std::future::poll_fn;
 use std::hash::{BuildHasherDefault, Hasher};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
-use tokio::sync::{oneshot, watch};
+use std::task::{Context, Poll, Waker};
+use tokio::sync::watch;
 
 const SHARDS: usize = 16;
+/// This many consecutive proposals share a shard. They are usually registered and applied together.
+const SHARD_RUN: u64 = 16;
+/// An empty shard keeps room for this many requests, so that a past overload holds no memory.
+const SHARD_CAPACITY_KEPT: usize = 128;
 /// How many of this process's latest proposals are checked for being applied twice.
 const RECENT_PROPOSALS: usize = 1024;
 
@@ -45,7 +54,14 @@ impl Hasher for SequenceHasher {
     }
 }
 
-type Shard = HashMap<u64, oneshot::Sender<Outcome>, BuildHasherDefault<SequenceHasher>>;
+/// A request that waits for an outcome, or has not yet taken it.
+#[derive(Default)]
+struct Slot {
+    outcome: Option<Outcome>,
+    waker: Option<Waker>,
+}
+
+type Shard = HashMap<u64, Slot, BuildHasherDefault<SequenceHasher>>;
 
 /// The waiters of this process, and its applied index.
 pub struct Waiters {
@@ -53,6 +69,8 @@ pub struct Waiters {
     next: AtomicU64,
     shards: [Mutex<Shard>; SHARDS],
     count: AtomicUsize,
+    /// The requests whose entries are in the batch that is being applied.
+    to_wake: Mutex<Vec<Waker>>,
     /// The sequence numbers that were applied last, each at its remainder.
     recent: Box<[AtomicU64]>,
     /// Applied index, 1-based as in etcd (openraft's + 1).
@@ -90,6 +108,7 @@ impl Waiters {
             next: AtomicU64::new(1),
             shards: Default::default(),
             count: AtomicUsize::new(0),
+            to_wake: Mutex::default(),
             recent: (0..RECENT_PROPOSALS).map(|_| AtomicU64::new(0)).collect(),
             applied: watch::Sender::new(0),
             applied_now: AtomicU64::new(0),
@@ -166,31 +185,40 @@ impl Waiters {
     pub fn register(self: &Arc<Self>) -> Waiter {
         let sequence = self.next.fetch_add(1, Ordering::Relaxed);
         self.count.fetch_add(1, Ordering::Relaxed);
-        let receiver = self.arm(sequence);
-        Waiter { waiters: self.clone(), sequence, receiver }
+        self.arm(sequence);
+        Waiter { waiters: self.clone(), sequence, is_armed: true }
     }
 
-    fn arm(&self, sequence: u64) -> oneshot::Receiver<Outcome> {
-        let (sender, receiver) = oneshot::channel();
-        self.shard(sequence).lock().insert(sequence, sender);
-        receiver
+    fn arm(&self, sequence: u64) {
+        self.shard(sequence).lock().insert(sequence, Slot::default());
     }
 
     fn shard(&self, sequence: u64) -> &Mutex<Shard> {
-        &self.shards[sequence as usize % SHARDS]
+        &self.shards[(sequence / SHARD_RUN) as usize % SHARDS]
     }
 
-    fn complete(&self, sequence: u64, outcome: Outcome) {
-        let sender = self.shard(sequence).lock().remove(&sequence);
-        if let Some(sender) = sender {
-            // An error means that the waiter was dropped.
-            let _ = sender.send(outcome);
-        }
+    /// Stores an outcome unless the request has one or is gone. Returns the waker to call.
+    fn complete(&self, sequence: u64, outcome: Outcome) -> Option<Waker> {
+        let mut shard = self.shard(sequence).lock();
+        let slot = shard.get_mut(&sequence)?;
+        slot.outcome.get_or_insert(outcome);
+        slot.waker.take()
     }
 
     /// Notifies the waiter that its proposal has failed.
     pub fn fail(&self, sequence: u64, failure: ProposalFailure) {
-        self.complete(sequence, Err(failure));
+        if let Some(waker) = self.complete(sequence, Err(failure)) {
+            waker.wake();
+        }
+    }
+
+    /// Lets every request check whether a new term proves its proposal lost.
+    fn wake_all(&self) {
+        for shard in &self.shards {
+            let wakers: Vec<Waker> =
+                shard.lock().values_mut().filter_map(|slot| slot.waker.take()).collect();
+            wakers.into_iter().for_each(Waker::wake);
+        }
     }
 }
 
@@ -201,7 +229,8 @@ impl ResultSink for Waiters {
             let slot = &self.recent[sequence as usize % RECENT_PROPOSALS];
             let earlier = slot.swap(sequence, Ordering::Relaxed);
             assert_ne!(earlier, sequence, "a proposal is applied again, at {position:?}");
-            self.complete(sequence, Ok(result));
+            let waker = self.complete(sequence, Ok(result));
+            self.to_wake.lock().extend(waker);
         }
     }
 
@@ -209,9 +238,11 @@ impl ResultSink for Waiters {
         self.applied_now.fetch_max(applied.index + 1, Ordering::Release);
         // Without subscribers this costs one lock and no wake-up.
         self.applied.send_modify(|index| *index = (*index).max(applied.index + 1));
+        self.to_wake.lock().drain(..).for_each(Waker::wake);
         if self.epoch.borrow().term < applied.term {
             self.epoch.send_modify(|epoch| epoch.term = applied.term);
             self.applied_term.send_replace(applied.term);
+            self.wake_all();
         }
     }
 
@@ -238,13 +269,26 @@ impl ProposalLossSink for Waiters {
 pub struct Waiter {
     waiters: Arc<Waiters>,
     sequence: u64,
-    receiver: oneshot::Receiver<Outcome>,
+    /// Whether it has a slot. Taking the outcome removes that.
+    is_armed: bool,
 }
 
 impl Waiter {
     /// Returns the outcome if it is already available.
     pub fn try_outcome(&mut self) -> Option<Result<ApplyResult, ProposalFailure>> {
-        self.receiver.try_recv().ok()
+        self.take(None)
+    }
+
+    /// Takes the outcome, or else leaves `waker` in the slot.
+    fn take(&mut self, waker: Option<&Waker>) -> Option<Outcome> {
+        let mut shard = self.waiters.shard(self.sequence).lock();
+        let slot = shard.get_mut(&self.sequence)?;
+        if slot.outcome.is_none() {
+            slot.waker = waker.cloned().or(slot.waker.take());
+            return None;
+        }
+        self.is_armed = false;
+        remove(&mut shard, self.sequence)?.outcome
     }
 
     /// The sequence number that identifies the proposal, together with the origin.
@@ -252,17 +296,40 @@ impl Waiter {
         self.sequence
     }
 
+    fn poll_outcome(&mut self, cx: &Context<'_>) -> Poll<Outcome> {
+        assert!(self.is_armed, "the outcome of proposal {} was taken before", self.sequence);
+        self.take(Some(cx.waker())).map_or(Poll::Pending, Poll::Ready)
+    }
+
     /// Waits for the result. Cancel-safe. After it has returned, call [`Self::rearm`] before
     /// calling it again.
     pub async fn outcome(&mut self) -> Outcome {
-        (&mut self.receiver).await.unwrap_or(Err(ProposalFailure::Stopped))
+        poll_fn(|cx| self.poll_outcome(cx)).await
+    }
+
+    /// Like [`Self::outcome`], but returns `None` when [`Waiters::lost`] would resolve.
+    pub(crate) async fn outcome_unless_lost(
+        &mut self,
+        sent: ApplyEpoch,
+        term: u64,
+    ) -> Option<Outcome> {
+        poll_fn(|cx| match self.poll_outcome(cx) {
+            Poll::Ready(outcome) => Poll::Ready(Some(outcome)),
+            // The waker is in place, so a term that comes after this check wakes it. This entry and
+            // one of a later term may both have been applied since the poll above.
+            Poll::Pending if self.waiters.epoch().proves_loss(sent, term) => {
+                Poll::Ready(self.try_outcome().filter(Result::is_ok))
+            }
+            Poll::Pending => Poll::Pending,
+        })
+        .await
     }
 
     /// Waits for the result, but not beyond the next term or snapshot, after which none may come.
     pub(crate) async fn applies_in_epoch(mut self) -> bool {
         let mut epoch = self.waiters.epoch.subscribe();
         // A rejection may have been received already.
-        !self.receiver.is_terminated()
+        self.is_armed
             && tokio::select! {
                 outcome = self.outcome() => outcome.is_ok(),
                 _ = epoch.changed() => false,
@@ -271,13 +338,25 @@ impl Waiter {
 
     /// Must be called after a rejection, before retrying the proposal.
     pub fn rearm(&mut self) {
-        self.receiver = self.waiters.arm(self.sequence);
+        self.waiters.arm(self.sequence);
+        self.is_armed = true;
     }
+}
+
+fn remove(shard: &mut Shard, sequence: u64) -> Option<Slot> {
+    let slot = shard.remove(&sequence);
+    if shard.is_empty() {
+        shard.shrink_to(SHARD_CAPACITY_KEPT);
+    }
+    slot
 }
 
 impl Drop for Waiter {
     fn drop(&mut self) {
-        self.waiters.shard(self.sequence).lock().remove(&self.sequence);
+        if self.is_armed {
+            // A result may pin history, so it is dropped after the lock is released.
+            let _slot = remove(&mut self.waiters.shard(self.sequence).lock(), self.sequence);
+        }
         self.waiters.count.fetch_sub(1, Ordering::Relaxed);
     }
 }
@@ -285,6 +364,8 @@ impl Drop for Waiter {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use futures::stream::FuturesUnordered;
+    use futures::{FutureExt, StreamExt};
     use rusd_storage::command::Response;
 
     fn at(index: u64) -> LogPosition {
@@ -334,6 +415,26 @@ mod tests {
         waiters.advanced(term(7));
         assert!(futures::poll!(&mut lost).is_pending(), "it may be in the snapshot");
         waiters.lost(waiters.epoch(), 6).await;
+    }
+
+    #[tokio::test]
+    async fn the_end_of_a_batch_wakes_its_requests_and_a_new_term_all_others() {
+        let waiters = Waiters::new(7);
+        let epoch = waiters.epoch();
+        // This polls a request only after it was woken.
+        let mut requests: FuturesUnordered<_> = [waiters.register(), waiters.register()]
+            .into_iter()
+            .map(async |mut waiter| waiter.outcome_unless_lost(epoch, 1).await)
+            .collect();
+        let mut next = || requests.next().now_or_never().flatten();
+        assert_eq!(next(), None);
+        waiters.applied(7, 1, at(1), Ok(Response::Empty { revision: 1 }));
+        assert_eq!(next(), None);
+        waiters.advanced(at(1));
+        assert_eq!(next(), Some(Some(Ok(Ok(Response::Empty { revision: 1 })))));
+        assert_eq!(next(), None);
+        waiters.advanced(LogPosition { term: 2, index: 2 });
+        assert_eq!(next(), Some(None));
     }
 
     #[tokio::test]

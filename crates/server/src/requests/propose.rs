@@ -1,8 +1,8 @@
 //! The write path: proposes a command and returns its result once it is applied locally.
 //!
 //! ```text
-//! admission control -> register a waiter -> encode once -> local leader:  openraft
-//!                                                          remote leader: forwarding stream
+//! register a waiter -> admission control -> encode once -> queue -> local leader:  openraft
+//!                                                                   remote leader: its stream
 //! the waiter receives the result when *this* member has applied the entry
 //! ```
 //!
@@ -21,7 +21,7 @@ pub use pending::PendingProposal;
 
 use crate::Error;
 use crate::consensus::Consensus;
-use crate::consensus::waiters::{ProposalFailure, Waiter, Waiters};
+use crate::consensus::waiters::{ApplyEpoch, ProposalFailure, Waiter, Waiters};
 use crate::leader_change::LeaderView;
 use crate::requests::RequestMetrics;
 use crate::requests::admission::Admission;
@@ -33,7 +33,7 @@ use openraft::errors::ClientWriteError;
 use openraft::raft::WriteOption;
 use parking_lot::Mutex;
 use prost::Message;
-use rusd_network::{ForwardFailures, Forwarder, pb};
+use rusd_network::{Forwarder, ProposalSource, QueuedProposal, pb};
 use rusd_storage::Revision;
 use rusd_storage::apply::AuthPrecheck;
 use rusd_storage::command::{
@@ -80,14 +80,15 @@ struct ProposerInner {
     election_timeout: Duration,
 }
 
-/// Passes the leader's rejections to the waiters, and records when the forwarding stream last
-/// broke.
+/// Appends the queue's batches on a leader. On a follower it passes the leader's rejections to the
+/// waiters, and records when the forwarding stream last broke.
 struct ForwardObserver {
+    consensus: Arc<Consensus>,
     waiters: Arc<Waiters>,
     at: Mutex<Option<Instant>>,
 }
 
-impl ForwardFailures for ForwardObserver {
+impl ProposalSource for ForwardObserver {
     fn refused(&self, sequence: u64, refusal: pb::Refusal, _leader: u64) {
         let failure = match refusal {
             pb::Refusal::NotLeader => ProposalFailure::NotLeader,
@@ -100,6 +101,27 @@ impl ForwardFailures for ForwardObserver {
     }
     fn broken(&self) {
         *self.at.lock() = Some(Instant::now());
+    }
+    fn append(&self, batch: Vec<QueuedProposal>) -> BoxFuture<'_, ()> {
+        // Without a yield in between, openraft finds the whole batch and appends it at once.
+        Box::pin(tokio::task::unconstrained(async move {
+            let (_, current_term) = self.consensus.believed_leadership();
+            let may_append = may_append(&self.consensus);
+            for QueuedProposal { sequence, term, proposal } in batch {
+                if !may_append || term != current_term {
+                    self.waiters.fail(sequence, ProposalFailure::NotLeader);
+                    continue;
+                }
+                let responder = Responder::new(self.waiters.clone(), sequence);
+                let raft = self.consensus.raft();
+                if raft.client_write_ff(Command::from(proposal), Some(responder)).await.is_err() {
+                    self.waiters.fail(sequence, ProposalFailure::Stopped);
+                }
+            }
+        }))
+    }
+    fn in_flight(&self) -> usize {
+        self.waiters.len()
     }
 }
 
@@ -114,7 +136,11 @@ impl Proposer {
         engine: Engine,
         version_gate: VersionGate,
     ) -> (Self, BoxFuture<'static, ()>) {
-        let broken = Arc::new(ForwardObserver { waiters: waiters.clone(), at: Mutex::new(None) });
+        let broken = Arc::new(ForwardObserver {
+            consensus: consensus.clone(),
+            waiters: waiters.clone(),
+            at: Mutex::new(None),
+        });
         let (forwarder, forwarding) =
             Forwarder::new(consensus.links().clone(), consensus.watch_leader(), broken.clone());
         let propose = Self(Arc::new(ProposerInner {
@@ -178,14 +204,24 @@ impl Proposer {
     }
 
     /// Like [`Self::submit`]. If it times out or is dropped, `pending` gets the outcome.
-    pub async fn submit_tracked(
-        &self,
+    pub fn submit_tracked<'a, P: BorrowMut<PendingProposal>>(
+        &'a self,
         command: proposal::Command,
         principal: &Principal,
+        pending: P,
+    ) -> impl Future<Output = Result<Response, Error>> + use<'a, P> {
+        // Thousands of these futures wait at once, and their size decides how often the CPU's cache
+        // is missed. So they hold the proposal, and each rare or short step, in a box.
+        self.submit_built(self.0.build_proposal(command, principal), pending)
+    }
+
+    async fn submit_built(
+        &self,
+        built: Result<(Waiter, Box<Proposal>, usize), Error>,
         mut pending: impl BorrowMut<PendingProposal>,
     ) -> Result<Response, Error> {
         let inner = &*self.0;
-        let (waiter, mut proposal, bytes) = inner.build_proposal(command, principal)?;
+        let (waiter, mut proposal, bytes) = built?;
         let PendingProposal { waiter: tracked, maybe_appended, deadline, permit } =
             pending.borrow_mut();
         if proposal.command.as_ref().is_some_and(is_load) || bytes > MAX_PRIORITY_BYTES {
@@ -211,7 +247,7 @@ impl Proposer {
             Err(_) if maybe_appended.load(Ordering::Relaxed) => Err(inner.timeout(begin)),
             Err(_) => Err(Error::DeadlineExceeded),
         })?;
-        load_prev_values(response).await
+        if response.is_read() { Ok(response) } else { Box::pin(load_prev_values(response)).await }
     }
 
     /// Proposes an internal command only if this member is the leader of `term`; otherwise returns
@@ -227,7 +263,7 @@ impl Proposer {
         let command = inner.encode(&proposal)?;
         let measured = inner.requests.propose(proposal.command.as_ref());
         let proposing = async {
-            if !inner.is_leader() {
+            if !may_append(&inner.consensus) {
                 return Err(ProposalFailure::NotLeader);
             }
             let responder = Responder::new(inner.waiters.clone(), waiter.sequence());
@@ -321,7 +357,9 @@ impl Proposer {
         if accepted.is_empty() {
             return refused;
         }
-        let results = if !inner.is_leader() {
+        // This member's own proposals may as well share the sync.
+        inner.forwarder.flush();
+        let results = if !may_append(&inner.consensus) {
             Err(pb::Refusal::NotLeader)
         } else {
             inner
@@ -356,9 +394,6 @@ impl Proposer {
 /// Loads the previous values for a write's response. This blocks only that client, not other
 /// writes. The write has committed, so a read error must not suggest that it failed.
 async fn load_prev_values(response: Response) -> Result<Response, Error> {
-    if response.is_read() {
-        return Ok(response);
-    }
     match tokio::task::spawn_blocking(|| response.read()).await {
         Ok(Ok(response)) => Ok(response),
         Ok(Err(error)) => {
@@ -367,6 +402,12 @@ async fn load_prev_values(response: Response) -> Result<Response, Error> {
         }
         Err(_) => Err(Error::Timeout),
     }
+}
+
+/// Whether this member is the leader and has a quorum that commits. Otherwise it appends nothing,
+/// so the proposal can go to the next leader. openraft would notice only much later.
+fn may_append(consensus: &Consensus) -> bool {
+    consensus.leader() == consensus.member_id() && !consensus.is_commit_stalled()
 }
 
 /// Whether a command waits for admission. The others free resources or administer the cluster, so
@@ -402,7 +443,7 @@ impl ProposerInner {
         &self,
         command: proposal::Command,
         principal: &Principal,
-    ) -> Result<(Waiter, Proposal, usize), Error> {
+    ) -> Result<(Waiter, Box<Proposal>, usize), Error> {
         if self.consensus.is_canary {
             return Err(Error::NotForLearner);
         }
@@ -414,14 +455,14 @@ impl ProposerInner {
         self.version_gate.check(&command)?;
         let waiter = self.waiters.register();
         let (origin, sequence) = (self.waiters.origin(), waiter.sequence());
-        let proposal = Proposal {
+        let proposal = Box::new(Proposal {
             origin,
             sequence,
             user: principal.name().into(),
             auth_revision: principal.auth_revision(),
             term: 0,
             command: Some(command),
-        };
+        });
         let bytes = proposal.encoded_len();
         if bytes > self.request_bytes_max {
             return Err(Error::RequestTooLarge);
@@ -515,29 +556,21 @@ impl ProposerInner {
                     encoded.insert(self.encode(logged)?).clone()
                 }
             };
-            let settled = tokio::select! {
-                biased;
-                settled = self.attempt((leader, term), waiter, command) => settled?,
-                () = self.waiters.lost(epoch, term), if leader != 0 => {
-                    // Both this entry and the later one may have been applied between the two polls
-                    // of this select.
-                    if let Some(Ok(result)) = waiter.try_outcome() {
-                        return Ok(result);
-                    }
-                    tracing::info!(term, "resubmitting a proposal that a former leader has lost");
-                    // Use a new sequence number, so that a late response to the lost proposal is
-                    // not mistaken for the retry's.
-                    *waiter = self.waiters.register();
-                    proposal.sequence = waiter.sequence();
-                    encoded = None;
-                    maybe_appended.store(false, Ordering::Relaxed);
-                    if self.consensus.believed_leadership().1 == term {
-                        // The new leader is not known yet.
-                        let leader_view = LeaderView { applied_term: self.waiters.epoch().term, ..leader_view };
-                        self.consensus.leader_change().backoff(leader_view, RETRY_DELAY).await;
-                    }
-                    continue;
+            let queued = QueuedProposal { sequence: waiter.sequence(), term, proposal: command };
+            let Some(settled) = self.attempt(leader, epoch, waiter, queued).await else {
+                tracing::info!(term, "resubmitting a proposal that a former leader has lost");
+                // Use a new sequence number, so that a late response to the lost proposal is not
+                // mistaken for the retry's.
+                *waiter = self.waiters.register();
+                proposal.sequence = waiter.sequence();
+                encoded = None;
+                maybe_appended.store(false, Ordering::Relaxed);
+                if self.consensus.believed_leadership().1 == term {
+                    // The new leader is not known yet.
+                    let applied_term = self.waiters.epoch().term;
+                    self.back_off(LeaderView { applied_term, ..leader_view }).await;
                 }
+                continue;
             };
             match settled {
                 Ok(result) => return Ok(result),
@@ -545,7 +578,7 @@ impl ProposerInner {
                     maybe_appended.store(false, Ordering::Relaxed);
                     waiter.rearm();
                     encoded = encoded.filter(|sent| is_intact(sent.bytes()));
-                    self.consensus.leader_change().backoff(leader_view, RETRY_DELAY).await;
+                    self.back_off(leader_view).await;
                 }
                 Err(ProposalFailure::Unfit)
                     if encoded.as_ref().is_some_and(|sent| is_delta_txn(sent.bytes())) =>
@@ -558,50 +591,34 @@ impl ProposerInner {
         }
     }
 
+    fn back_off(&self, leader_view: LeaderView) -> BoxFuture<'_, ()> {
+        Box::pin(self.consensus.leader_change().backoff(leader_view, RETRY_DELAY))
+    }
+
+    /// Sends a proposal to the leader, and waits for its outcome; `None` if it is proven lost.
     async fn attempt(
         &self,
-        (leader, term): (u64, u64),
+        leader: u64,
+        epoch: ApplyEpoch,
         waiter: &mut Waiter,
-        command: EncodedProposal,
-    ) -> Result<Result<ApplyResult, ProposalFailure>, Error> {
-        if leader == 0 {
-            return Ok(Err(ProposalFailure::NotLeader));
+        proposal: QueuedProposal,
+    ) -> Option<Result<ApplyResult, ProposalFailure>> {
+        let is_stalled = leader == self.consensus.member_id() && !may_append(&self.consensus);
+        if leader == 0 || is_stalled {
+            return Some(Err(ProposalFailure::NotLeader));
         }
-        if leader != self.consensus.member_id() {
-            self.forwarder
-                .send(waiter.sequence(), term, command.into_bytes())
-                .await
-                .map_err(|_| Error::Stopped)?;
-            return Ok(waiter.outcome().await);
+        let term = proposal.term;
+        let queueing = Box::pin(async move {
+            tokio::select! {
+                biased;
+                queued = self.forwarder.send(proposal) => Some(queued),
+                () = self.waiters.lost(epoch, term) => None,
+            }
+        });
+        if queueing.await?.is_err() {
+            return Some(Err(ProposalFailure::Stopped));
         }
-        if !self.is_leader() {
-            return Ok(Err(ProposalFailure::NotLeader));
-        }
-        Ok(self.write_locally(waiter, command).await)
-    }
-
-    /// Whether this member is the leader and has a quorum that commits. Otherwise it appends
-    /// nothing, so the proposal can go to the next leader. openraft would notice only much later.
-    fn is_leader(&self) -> bool {
-        self.consensus.leader() == self.consensus.member_id() && !self.consensus.is_commit_stalled()
-    }
-
-    async fn write_locally(
-        &self,
-        waiter: &mut Waiter,
-        command: EncodedProposal,
-    ) -> Result<ApplyResult, ProposalFailure> {
-        let responder = Responder::new(self.waiters.clone(), waiter.sequence());
-        // openraft's future is large and short-lived. Boxing it keeps it out of the waiting
-        // request's future.
-        match Box::pin(
-            self.consensus.raft().client_write_ff(Command::from(command), Some(responder)),
-        )
-        .await
-        {
-            Ok(()) => waiter.outcome().await,
-            Err(_) => Err(ProposalFailure::Stopped),
-        }
+        waiter.outcome_unless_lost(epoch, term).await
     }
 
     /// Returns the error for a proposal with an unknown outcome. This is never the raw deadline
