@@ -10,6 +10,7 @@ use super::tree::KeyTree;
 use super::value_cache::{CacheBudget, CacheUsage, LargeWrites};
 use crate::types::{KeyValue, Record, Revision};
 use bytes::Bytes;
+use std::borrow::Borrow;
 
 /// Maximum leaves that the eviction clock scans per change: about 4,000 keys, which takes 0.25 ms.
 const CLOCK_LEAVES: usize = 64;
@@ -48,23 +49,32 @@ impl KeyIndex {
 
     /// Applies a change of a key. Only the writer calls this.
     pub fn apply(&mut self, record: &Record) {
-        let is_cached = self.budget.admits_write(record.kv.value.len());
-        let key = &record.kv.key[..];
-        let (item, replaced) = self.tree.upsert(key, |entry| match entry {
-            Some(entry) => {
-                // A value that was read will probably be read again after an update.
-                let item = if entry.item.was_read() {
-                    PackedKv::new(record, true).mark_read()
-                } else {
-                    PackedKv::new(record, is_cached)
-                };
-                ((item.clone(), Some(entry.supersede(item))), None)
-            }
-            None => {
-                let item = PackedKv::new(record, is_cached);
-                ((item.clone(), None), Some(IndexEntry::new(item)))
+        self.change(&record.kv.key, |_| record);
+    }
+
+    /// Applies the record that `make` returns for the key's previous item, with one lookup.
+    /// Returns the record and that item.
+    fn change<R: Borrow<Record>>(
+        &mut self,
+        key: &[u8],
+        make: impl FnOnce(Option<&PackedKv>) -> R,
+    ) -> (R, Option<PackedKv>) {
+        let budget = self.budget;
+        let (made, item, replaced) = self.tree.upsert(key, |entry| {
+            let made = make(entry.as_ref().map(|entry| &entry.item));
+            let record: &Record = made.borrow();
+            // A value that was read will probably be read again after an update.
+            let item = if entry.as_ref().is_some_and(|entry| entry.item.was_read()) {
+                PackedKv::new(record, true).mark_read()
+            } else {
+                PackedKv::new(record, budget.admits_write(record.kv.value.len()))
+            };
+            match entry {
+                Some(entry) => ((made, item.clone(), Some(entry.supersede(item))), None),
+                None => ((made, item.clone(), None), Some(IndexEntry::new(item))),
             }
         });
+        let record: &Record = made.borrow();
         self.resident.add(&item);
         self.large_writes.add(&item);
         if let Some(replaced) = &replaced {
@@ -72,13 +82,14 @@ impl KeyIndex {
             self.large_writes.remove(replaced);
         }
         let was_live = replaced.as_ref().is_some_and(|replaced| !replaced.tombstone());
-        self.recent.push(record.revision, item, replaced);
+        self.recent.push(record.revision, item, replaced.clone());
         self.changes += 1;
         self.applied_crcs.push(record);
         if was_live == record.tombstone {
             self.count_deltas.record(record.revision.main, key, !record.tombstone);
         }
         self.evict();
+        (made, replaced)
     }
 
     /// Applies a put. Returns the new record, and the previous item if the key existed. Only the
@@ -90,20 +101,19 @@ impl KeyIndex {
         value: &Bytes,
         lease: i64,
     ) -> (Record, Option<PackedKv>) {
-        let before =
-            self.tree.get(key).map(|entry| &entry.item).filter(|item| !item.tombstone()).cloned();
-        let meta = before.as_ref().map(PackedKv::meta);
-        let kv = KeyValue {
-            key: key.clone(),
-            value: value.clone(),
-            create_revision: meta.map_or(revision.main, |meta| meta.create_revision),
-            mod_revision: revision.main,
-            version: meta.map_or(1, |meta| meta.version + 1),
-            lease,
-        };
-        let record = Record { revision, tombstone: false, kv };
-        self.apply(&record);
-        (record, before)
+        let (record, replaced) = self.change(key, |before| {
+            let meta = before.filter(|item| !item.tombstone()).map(PackedKv::meta);
+            let kv = KeyValue {
+                key: key.clone(),
+                value: value.clone(),
+                create_revision: meta.map_or(revision.main, |meta| meta.create_revision),
+                mod_revision: revision.main,
+                version: meta.map_or(1, |meta| meta.version + 1),
+                lease,
+            };
+            Record { revision, tombstone: false, kv }
+        });
+        (record, replaced.filter(|item| !item.tombstone()))
     }
 
     /// Caches a value that was loaded from disk, if it is its key's newest.
@@ -131,7 +141,8 @@ impl KeyIndex {
         }
     }
 
-    /// Advances the clock through the rest of one leaf, evicting until the budget is met.
+    /// Advances the clock through the rest of one leaf. It evicts a little more than it must, so
+    /// that the next writes need not look for the clock's position again.
     fn evict_some(&mut self) {
         let after = self.clock.take();
         let after = after.as_ref().map_or(&[][..], PackedKv::key);
@@ -143,11 +154,11 @@ impl KeyIndex {
         let Some(next) = next else { return };
         let (resident, budget, clock) = (&mut self.resident, self.budget, &mut self.clock);
         self.tree.for_each_in_leaf(next.key(), |entry| {
-            if resident.should_evict(&entry.item, budget) {
+            if resident.with_margin(budget).should_evict(&entry.item, budget) {
                 resident.remove(&entry.evict());
             }
             *clock = Some(entry.item.clone());
-            resident.exceeds(budget, false)
+            resident.with_margin(budget).exceeds(budget, false)
         });
     }
 

@@ -77,7 +77,8 @@ impl Leaf {
     /// Returns the key's position, or its insertion point.
     pub fn find(&self, key: &[u8]) -> Result<usize, usize> {
         let wanted = head(key, self.shared);
-        let first = self.heads.partition_point(|head| *head < wanted);
+        // Unlike a binary search, this lets the CPU fetch all cache lines at the same time.
+        let first = self.heads.iter().filter(|head| **head < wanted).count();
         let equal_heads = self.heads[first..].iter().take_while(|head| **head == wanted).count();
         let by_key = |entry: &IndexEntry| entry.key().cmp(key);
         let place = self.entries[first..first + equal_heads]

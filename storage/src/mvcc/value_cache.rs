@@ -117,6 +117,12 @@ impl CacheUsage {
             || (!is_large(bytes) && self.unread + bytes as u64 <= budget.0.min(MAX_UNREAD_BYTES))
     }
 
+    /// This usage plus the margin that eviction frees below each limit: a 128th of the smaller.
+    pub fn with_margin(self, budget: CacheBudget) -> Self {
+        let margin = budget.0.min(MAX_UNREAD_BYTES) / 128;
+        Self { all: self.all + margin, unread: self.unread + margin }
+    }
+
     /// Whether this item's value must be evicted, because its class is over its limit.
     pub fn should_evict(&self, item: &PackedKv, budget: CacheBudget) -> bool {
         budgeted_bytes(item) > 0
