@@ -22,7 +22,11 @@ impl Default for LastSeen {
 impl LastSeen {
     /// Records that it happens now.
     pub fn touch(&self) {
-        self.last.fetch_max(self.start.elapsed().as_nanos() as u64 + 1, Relaxed);
+        self.touch_ahead(Duration::ZERO);
+    }
+    /// Records that it happens now, and also counts as happening after `ahead`.
+    pub fn touch_ahead(&self, ahead: Duration) {
+        self.last.fetch_max((self.start.elapsed() + ahead).as_nanos() as u64 + 1, Relaxed);
     }
     /// Returns when it last happened; `None` if it never has.
     pub fn at(&self) -> Option<Instant> {
@@ -42,6 +46,8 @@ pub struct ElectionContact {
     /// The last such message while that leader responded to this member's pings. Only these delay
     /// an election: a leader that can't be reached serves none of this member's clients.
     pub reachable_leader: LastSeen,
+    /// The last heartbeat of an idle leader, with its slack added.
+    pub idle_leader: LastSeen,
     /// The last pre-vote that this member granted.
     pub candidate: LastSeen,
     /// When this member last got a vote that counts only if all voters grant theirs.

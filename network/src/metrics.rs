@@ -37,6 +37,8 @@ pub struct PeerMetrics {
     pub heartbeat_sent: LastSeen,
     /// When the peer last accepted this member as its leader.
     pub followed: LastSeen,
+    /// Whether its last response to a heartbeat was prompt, and allowed slack.
+    pub allows_slack: AtomicBool,
     /// When the peer last granted this member a pre-vote.
     pub pre_voted: LastSeen,
     /// Held by the peer's newest append stream. An older one may linger after a partition.

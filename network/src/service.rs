@@ -24,6 +24,7 @@ use rusd_storage::types::LogPosition;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::time::Duration;
 use tokio::sync::Semaphore;
 use tonic::{Request, Response, Status, Streaming};
 
@@ -223,15 +224,18 @@ impl ServiceState {
     /// Records contact with a leader, unless it is known to be deposed.
     fn contact(&self, vote: &Vote) {
         if is_current(vote, self.local.vote()) {
-            self.record_leader_message(vote.leader_id.voted_for);
+            self.record_leader_message(vote.leader_id.voted_for, Duration::ZERO);
         }
     }
 
-    fn record_leader_message(&self, leader: u64) {
+    fn record_leader_message(&self, leader: u64, slack: Duration) {
         if self.links.metrics(leader).active.load(Relaxed) {
-            self.links.contact.reachable_leader.touch();
+            self.links.contact.reachable_leader.touch_ahead(slack);
         }
-        self.links.contact.leader.touch();
+        self.links.contact.leader.touch_ahead(slack);
+        if !slack.is_zero() {
+            self.links.contact.idle_leader.touch_ahead(slack);
+        }
     }
 
     /// Receives and installs a snapshot. Returns the vote for the response. Only one call may run
@@ -542,12 +546,15 @@ impl RaftInternal for Service {
         request: Request<pb::ConfirmRequest>,
     ) -> Result<Response<pb::ConfirmResponse>, Status> {
         let caller = self.0.admit(&request)?;
-        let pb::ConfirmRequest { term, leader, heartbeat } = request.into_inner();
+        let pb::ConfirmRequest { term, leader, heartbeat, slack_millis } = request.into_inner();
+        let max_slack = self.0.links.timeouts.max_slack();
         let granted = self.0.local.confirms(term, leader);
         if granted && heartbeat && leader == caller.member_id {
-            self.0.record_leader_message(leader);
+            self.0
+                .record_leader_message(leader, max_slack.min(Duration::from_millis(slack_millis)));
         }
-        Ok(Response::new(pb::ConfirmResponse { granted }))
+        let max_slack_millis = max_slack.as_millis() as u64;
+        Ok(Response::new(pb::ConfirmResponse { granted, max_slack_millis }))
     }
 
     async fn read_index(

@@ -193,7 +193,8 @@ pub fn for_clients(api: &Api, client_runtime: &Handle, end: &CancellationToken) 
         };
         hub.confirm_starts(barrier).await
     });
-    watches.start_cancellable("damaged state", api.clone().follow_condition());
+    // It wakes at every tick, so it shares the thread of the other tasks that do.
+    leases.start_cancellable("damaged state", api.clone().follow_condition());
     let api = api.clone();
     watches.start_cancellable("recent metrics", async move {
         recent::run_sampler(&api.metrics, &api.server, &api.hub).await

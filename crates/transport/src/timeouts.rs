@@ -8,6 +8,7 @@
 //! | timeout | value | what it limits |
 //! |---|---|---|
 //! | `heartbeat` | H | the interval between heartbeats |
+//! | [`Timeouts::max_slack`] | E / 4, at most 1 s | how late an idle leader may send one |
 //! | `election` | E | how long a silent leader is trusted |
 //! | [`Timeouts::campaign_after`] | E to 1.5 E | the silence before a member campaigns |
 //! | `round_trip` | 2 E, at least 1 s | a request without disk I/O: a ping, a read |
@@ -115,6 +116,11 @@ impl Timeouts {
     /// How long a write may make no progress before it counts as stalled.
     pub fn write_stall(&self) -> Duration {
         self.stall.saturating_add(self.round_trip)
+    }
+
+    /// The most by which an idle leader may announce that its next heartbeat comes later.
+    pub fn max_slack(&self) -> Duration {
+        (self.election / 4).min(Duration::from_secs(1))
     }
 
     /// The range of the randomized election timeout.

@@ -298,11 +298,17 @@ pub struct ConfirmRequest {
     /// if it is granted, it resets the receiver's election timer
     #[prost(bool, tag = "3")]
     pub heartbeat: bool,
+    /// The next heartbeat comes this much later than usual, so this one counts as received then.
+    #[prost(uint64, tag = "4")]
+    pub slack_millis: u64,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ConfirmResponse {
     #[prost(bool, tag = "1")]
     pub granted: bool,
+    /// the most that the receiver accepts; 0 from an older release
+    #[prost(uint64, tag = "2")]
+    pub max_slack_millis: u64,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ReadIndexRequest {

@@ -59,7 +59,9 @@ impl Api {
             } else {
                 not_serving.get_or_insert_with(|| self.serving_state.stop_serving());
                 // Again and again, for a stream that was admitted just before.
-                self.hub.reset();
+                // It visits every stream, which must not delay a heartbeat on this thread.
+                let hub = self.hub.clone();
+                tokio::task::spawn_blocking(move || hub.reset()).await.expect("it does not panic");
             }
             tokio::select! {
                 _ = condition.changed() => {}

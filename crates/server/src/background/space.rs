@@ -18,6 +18,9 @@ const RECLAIM_TIMEOUT: Duration = Duration::from_secs(60);
 /// halves.
 const DISK_WARNING_FACTOR: u64 = 4;
 
+/// An idle member checks its disk once in this many ticks.
+const IDLE_CHECK_TICKS: u32 = 4;
+
 /// Warn at this many tenths of the quota, and again at the next tenth.
 const QUOTA_WARNING_TENTHS: u64 = 8;
 
@@ -29,6 +32,7 @@ pub async fn watch(server: &Server) {
     let mut low_disks = LowDisks::new(server);
     let mut had_room_at = Instant::now();
     loop {
+        let last_index = server.consensus.last_index();
         let is_collecting = server.state.store().can_compact();
         let engine = server.engine.clone();
         // The disk may hang.
@@ -50,7 +54,19 @@ pub async fn watch(server: &Server) {
         if server.quota.is_exceeded(server).await && !server.state.has_alarm(AlarmType::Nospace) {
             quota::raise(server).await;
         }
+        let is_calm = state == DiskState::HasRoom && !server.engine.is_tight() && !is_collecting;
+        next_check(server, Some(last_index).filter(|_| is_calm)).await;
+    }
+}
+
+/// Waits for the next tick. A few are skipped while the log ends at `calm_at`, because each check
+/// wakes another thread.
+async fn next_check(server: &Server, calm_at: Option<u64>) {
+    for _ in 0..IDLE_CHECK_TICKS {
         tick::next().await;
+        if calm_at != Some(server.consensus.last_index()) {
+            return;
+        }
     }
 }
 

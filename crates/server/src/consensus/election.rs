@@ -47,8 +47,12 @@ pub async fn run(consensus: Arc<Consensus>, early: bool, delay: Duration) {
         // Let a member with a longer log campaign first.
         let was_behind = contact.is_behind.load(Relaxed);
         let lag = if was_behind { timeouts.round_trip } else { Duration::ZERO };
+        // An idle leader's slack would delay a failover, so the random part of the timeout is
+        // halved. Half still avoids split votes, since slack needs short round trips.
+        let is_idle = contact.idle_leader.at() >= Some(since);
+        let timeout = if is_idle { (timeouts.election + wait) / 2 } else { wait };
         let mut has_voted =
-            tokio::time::timeout_at((since + wait + lag - head_start).into(), view.changed())
+            tokio::time::timeout_at((since + timeout + lag - head_start).into(), view.changed())
                 .await
                 .is_ok();
         // openraft responds only once a vote it is saving is durable.

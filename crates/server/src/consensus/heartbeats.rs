@@ -6,9 +6,15 @@
 //! follower thus hears from its leader every one or two intervals, whatever the disk and network
 //! latency.
 //!
-//! A probe is also cheaper. So while all members respond, openraft sends only two heartbeats per
-//! election timeout, which carry the commit position and verify the logs. The other rounds are
-//! probes, and omit a member that has just acknowledged an append.
+//! A probe is also cheaper. So while all members respond, openraft sends only one or two
+//! heartbeats per election timeout, which carry the commit position and verify the logs. The other
+//! rounds are probes, and omit a member that has just acknowledged an append.
+//!
+//! An idle member spends nearly all its CPU on heartbeats. So while nothing is written and all
+//! members respond promptly, probes are sent only at the shared tick, every 250 ms. Each announces
+//! that *slack*, and both sides count it as arriving that much later. With an interval of 100 ms a
+//! probe thus also stands for one 150 ms later, and a leader may pause for as long as without
+//! slack before it is replaced. The slack applies to that one probe, so nothing has to end it.
 //!
 //! A leader without a quorum stops sending heartbeats, so that the members it still reaches can
 //! elect another leader. It keeps sending non-heartbeat probes to detect when the quorum returns.
@@ -37,37 +43,54 @@ async fn send_loop(consensus: Arc<Consensus>) {
     let mut probes = FuturesUnordered::new();
     let mut last_round: Option<(u64, Instant)> = None;
     let mut was_triggered = true;
+    let mut slack = Duration::ZERO;
+    let mut last_index = 0;
     loop {
+        let earlier_slack = std::mem::take(&mut slack);
         let mut peers = links.table.ids();
         peers.retain(|id| *id != consensus.member_id());
         if let Some(term) = consensus.won_term().filter(|_| !peers.is_empty()) {
             match last_round.replace((term, Instant::now())) {
-                Some((before, at)) if before == term => warn_if_late(&consensus, at.elapsed()),
+                Some((before, at)) if before == term => {
+                    warn_if_late(&consensus, at.elapsed().saturating_sub(earlier_slack));
+                }
                 _ => {
                     consensus.elected.touch();
                     was_triggered = true;
                 }
             }
             let holds_quorum = consensus.holds_quorum();
-            let triggers = !peers.iter().all(|id| consensus.probe_suffices(*id));
+            let heartbeat = holds_quorum && !consensus.is_stuck();
+            let index = consensus.last_index();
+            let is_quiet = std::mem::replace(&mut last_index, index) == index;
+            if heartbeat && is_quiet && consensus.applied_index() > index {
+                slack = consensus.slack_for(&peers);
+            }
+            let election = consensus.timeouts().election;
+            let verify_every = if slack.is_zero() { election / 2 } else { election };
+            let triggers = !peers.iter().all(|id| {
+                consensus.follows(*id) && links.metrics(*id).heartbeat_sent.is_within(verify_every)
+            });
             // An error means that openraft has stopped, which `track_metrics` reports.
             if triggers && holds_quorum && consensus.raft().trigger().heartbeat().await.is_err() {
                 return;
             }
             peers.retain(|id| {
-                if triggers {
+                if !slack.is_zero() {
+                    true
+                } else if triggers {
                     was_triggered && !links.metrics(*id).heartbeat_sent.is_within(interval * 3 / 2)
                 } else {
                     !consensus.has_acknowledged(*id, interval / 2)
                 }
             });
             was_triggered = triggers;
-            let heartbeat = holds_quorum && !consensus.is_stuck();
-            probes.extend(peers.into_iter().map(|id| probe(&consensus, id, term, heartbeat)));
+            probes
+                .extend(peers.into_iter().map(|id| probe(&consensus, id, term, heartbeat, slack)));
         } else {
             last_round = None;
         }
-        let mut next_round = std::pin::pin!(tick::every(interval));
+        let mut next_round = std::pin::pin!(tick::every(interval + slack));
         loop {
             tokio::select! {
                 Some(()) = probes.next() => {}
@@ -81,21 +104,25 @@ async fn send_loop(consensus: Arc<Consensus>) {
 }
 
 /// Asks a member to confirm that it knows no newer leader. With `heartbeat`, also resets that
-/// member's election timer.
-async fn probe(consensus: &Consensus, id: u64, term: u64, heartbeat: bool) {
+/// member's election timer, to `slack` from now.
+async fn probe(consensus: &Consensus, id: u64, term: u64, heartbeat: bool, slack: Duration) {
     let (links, leader) = (consensus.links(), consensus.member_id());
     let metrics = links.metrics(id);
     // Bound the requests in flight to an unresponsive member.
     let Some(_slot) = metrics.confirmation_slot() else { return };
-    let request = pb::ConfirmRequest { term, leader, heartbeat };
+    let slack_millis = slack.as_millis() as u64;
+    let request = pb::ConfirmRequest { term, leader, heartbeat, slack_millis };
     let send = |mut client: Client, request| async move { client.confirm_leader(request).await };
-    if links
-        .call(id, TrafficClass::Heartbeat, Some(links.timeouts.round_trip), request, send)
-        .await
-        .is_ok_and(|response| response.granted)
-    {
-        metrics.followed.touch();
+    let sent = Instant::now();
+    let timeout = Some(links.timeouts.round_trip);
+    let response = links.call(id, TrafficClass::Heartbeat, timeout, request, send).await;
+    let granted = response.ok().filter(|response| response.granted);
+    let max_slack = granted.map(|response| Duration::from_millis(response.max_slack_millis));
+    if let Some(max_slack) = max_slack {
+        metrics.followed.touch_ahead(slack.min(max_slack));
     }
+    let is_prompt = sent.elapsed() < links.timeouts.heartbeat / 2;
+    metrics.allows_slack.store(is_prompt && max_slack >= Some(consensus.idle_slack()), Relaxed);
 }
 
 /// Logs etcd's warning if more than two intervals `elapsed` between two heartbeat rounds.
@@ -128,13 +155,25 @@ impl Consensus {
             .filter(|term| *term > self.first_term && *term != self.released_term.load(Relaxed))
     }
 
-    /// Whether a peer follows this leader, and has had a recent heartbeat from openraft.
-    fn probe_suffices(&self, id: u64) -> bool {
+    /// Whether a peer has just responded to this leader, which is no longer new.
+    fn follows(&self, id: u64) -> bool {
         let timeouts = self.timeouts();
-        let peer = self.links.metrics(id);
         !self.elected.is_within(timeouts.election)
-            && peer.followed.is_within(timeouts.heartbeat * 3 / 2)
-            && peer.heartbeat_sent.is_within(timeouts.election / 2)
+            && self.links.metrics(id).followed.is_within(timeouts.heartbeat * 3 / 2)
+    }
+
+    /// By how much the shared tick is longer than the heartbeat interval.
+    fn idle_slack(&self) -> Duration {
+        tick::INTERVAL.saturating_sub(self.timeouts().heartbeat)
+    }
+
+    /// The slack of an idle leader's next probes; zero unless all members allow it.
+    fn slack_for(&self, peers: &[u64]) -> Duration {
+        let allows =
+            |id: &u64| self.follows(*id) && self.links.metrics(*id).allows_slack.load(Relaxed);
+        let slack = self.idle_slack();
+        let is_allowed = slack <= self.timeouts().max_slack() && peers.iter().all(allows);
+        if is_allowed { slack } else { Duration::ZERO }
     }
 
     /// Whether a peer has acknowledged a message that openraft sent within `period`.
@@ -145,12 +184,14 @@ impl Consensus {
     }
 
     /// Whether heartbeats make frequent pings to a peer needless: it responds to this member's, or
-    /// a third member's arrive here. Pings to the leader decide elections, and are always needed.
+    /// a third member's arrive here. Pings to the leader decide elections, so they are needed
+    /// unless it announces slack, which it does only while all members respond promptly.
     pub fn heartbeats_cover(&self, id: u64) -> bool {
         let period = self.timeouts().heartbeat * 2;
         match self.believed_leader() {
             leader if leader == self.member_id => self.links.metrics(id).followed.is_within(period),
-            leader if leader == 0 || leader == id => false,
+            0 => false,
+            leader if leader == id => self.links.contact.idle_leader.is_within(period),
             _ => self.links.contact.reachable_leader.is_within(period),
         }
     }

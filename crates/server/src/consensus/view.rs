@@ -118,10 +118,11 @@ impl Consensus {
     /// A heartbeat interval, or the shared tick if `leader` cannot time out before that.
     fn refresh_interval(&self, leader: u64) -> Duration {
         let timeouts = self.timeouts();
+        let period = timeouts.election.saturating_sub(tick::INTERVAL);
         let lasts = if leader == self.member_id {
-            self.view.borrow().single_voter
+            let is_single_voter = self.view.borrow().single_voter;
+            is_single_voter || self.has_quorum_within(period)
         } else {
-            let period = timeouts.election.saturating_sub(tick::INTERVAL);
             leader != 0 && self.links.contact.leader.is_within(period)
         };
         if lasts { tick::INTERVAL } else { timeouts.heartbeat }

@@ -446,7 +446,7 @@ impl ReadIndexInner {
                 |mut client: Client, request| async move { client.confirm_leader(request).await };
             let (timeout, request) = (
                 links.timeouts.round_trip,
-                pb::ConfirmRequest { term, leader: me, heartbeat: false },
+                pb::ConfirmRequest { term, leader: me, heartbeat: false, slack_millis: 0 },
             );
             let response = links.call(id, TrafficClass::Read, Some(timeout), request, send).await;
             (id, response.is_ok_and(|response| response.granted))
