@@ -25,8 +25,8 @@ use rusd_storage::raft::types::TypeConfig;
 use rusd_storage::transfer::SnapshotPayload;
 pub use send::{InterruptedSends, send};
 
-/// Maximum number of chunks buffered between the disk and the connection, on either side: usually
-/// 512 KiB, at most 4 MiB.
+/// The chunks in one group between the disk and the connection: usually 512 KiB, at most 4 MiB.
+/// The sender holds up to three groups, and the receiver two.
 const MAX_BUFFERED_CHUNKS: usize = 8;
 /// Maximum uncompressed size of a compressed chunk, which bounds what the receiver allocates.
 const MAX_COMPRESSED_CHUNK_BYTES: usize = 1 << 20;

@@ -129,9 +129,13 @@ impl ChunkWriter {
     pub(super) fn start(mut receiver: Receiver) -> Self {
         let (chunks, mut queue) = mpsc::channel::<pb::SnapshotChunk>(MAX_BUFFERED_CHUNKS);
         let thread = tokio::task::spawn_blocking(move || {
-            while let Some(chunk) = queue.blocking_recv() {
-                receiver.chunk(decode_chunk(chunk)?).map_err(failed)?;
-                super::yield_cpu();
+            let mut group = Vec::new();
+            // Taking all at once wakes the connection once for all of them.
+            while queue.blocking_recv_many(&mut group, MAX_BUFFERED_CHUNKS) > 0 {
+                for chunk in group.drain(..) {
+                    receiver.chunk(decode_chunk(chunk)?).map_err(failed)?;
+                    super::yield_cpu();
+                }
             }
             Ok(receiver)
         });

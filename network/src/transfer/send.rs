@@ -250,36 +250,37 @@ async fn stalled(progress: Arc<AtomicU64>, idle_timeout: Duration) {
 pub(super) fn parts(
     outgoing: Outgoing,
     head: pb::SnapshotHead,
-    sent: SentCounter,
+    mut sent: SentCounter,
     may_compress: bool,
 ) -> impl Stream<Item = pb::SnapshotPart> + Send + 'static {
-    let (read, chunks) = mpsc::channel(MAX_BUFFERED_CHUNKS);
+    let (read, mut groups) = mpsc::channel(1);
     tokio::task::spawn_blocking(move || read_ahead(outgoing, may_compress, &read));
     let head = stream::once(future::ready(part(Part::Head(head))));
-    head.chain(stream::unfold((sent, chunks), |(mut sent, mut chunks)| async move {
-        // If a chunk can't be read, the stream closes without its end marker, so the receiver
-        // installs nothing.
-        let chunk = chunks.recv().await?;
-        Some((part(sent.count(chunk)), (sent, chunks)))
-    }))
-    .fuse()
+    // If a chunk can't be read, the stream closes without its end marker, so the receiver installs
+    // nothing.
+    let chunks = stream::poll_fn(move |cx| groups.poll_recv(cx)).flat_map(stream::iter);
+    head.chain(chunks.map(move |chunk| part(sent.count(chunk)))).fuse()
 }
 
 /// Reads all chunks ahead, and sends `None` after the last one. Stops early if the channel is
-/// closed.
+/// closed. It sends them in groups, because waking the connection costs as much as a chunk.
 fn read_ahead(
     mut outgoing: Outgoing,
     may_compress: bool,
-    read: &mpsc::Sender<Option<pb::SnapshotChunk>>,
+    read: &mpsc::Sender<Vec<Option<pb::SnapshotChunk>>>,
 ) {
+    let mut group = Vec::new();
     loop {
         let chunk = match outgoing.next_chunk() {
             Ok(chunk) => chunk.map(|data| encode_chunk(data, may_compress)),
             Err(error) => return tracing::error!("failed to read the snapshot: {}", error.fault()),
         };
         let is_end = chunk.is_none();
+        group.push(chunk);
         super::yield_cpu();
-        if read.blocking_send(chunk).is_err() || is_end {
+        let is_due = is_end || group.len() == MAX_BUFFERED_CHUNKS;
+        let is_closed = is_due && read.blocking_send(std::mem::take(&mut group)).is_err();
+        if is_closed || is_end {
             return;
         }
     }
