@@ -504,7 +504,7 @@ fn api(
             vec![client_runtime.clone(), Handle::current()],
         )),
         response_budget: ResponseBudget::new(memory_bytes),
-        budgets: Budgets::new(memory_bytes),
+        budgets: Budgets::for_threads(memory_bytes, server.config.client_threads),
         hub: Hub::with_memory_limit(Arc::new(StateHistory(server.state.clone())), memory_bytes),
         leases,
         leader_leases: routing.leader_leases(),

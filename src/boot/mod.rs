@@ -66,8 +66,8 @@ use std::time::Duration;
 use tokio::runtime::{Builder, Runtime};
 use tokio_util::sync::CancellationToken;
 
-/// Minimum number of threads that serve clients. Otherwise there is one per available core.
-const MIN_FRONT_THREADS: usize = 2;
+/// Minimum number of threads that serve clients.
+pub(crate) const MIN_FRONT_THREADS: usize = 2;
 /// Number of threads that run Raft and serve peers.
 const CONSENSUS_THREADS: usize = 2;
 /// How long open requests may continue at shutdown; watches never finish by themselves.
@@ -202,10 +202,8 @@ pub(crate) struct Runtimes {
 }
 
 impl Runtimes {
-    /// Thread names begin with `prefix`. By default, clients get one thread per core.
-    pub fn new(prefix: &str, front_threads: Option<usize>) -> Result<Self, BootError> {
-        let cores = std::thread::available_parallelism().map_or(MIN_FRONT_THREADS, usize::from);
-        let front_threads = front_threads.unwrap_or(cores).max(MIN_FRONT_THREADS);
+    /// Thread names begin with `prefix`.
+    pub fn new(prefix: &str, front_threads: usize) -> Result<Self, BootError> {
         Ok(Self {
             front: runtime(format!("{prefix}front"), front_threads)?,
             consensus: runtime(format!("{prefix}consensus"), CONSENSUS_THREADS)?,

@@ -38,7 +38,7 @@ pub fn run_with(config: Config, on_ready: impl FnOnce(&Config)) -> Result<(), Bo
     let ports = Ports::bind_within(&config, &secured, bind_timeout)?;
     let mut bound = config.clone();
     ports.resolve(&mut bound);
-    let runtimes = Runtimes::new("", None)?;
+    let runtimes = Runtimes::new("", config.client_threads)?;
     let on_ready = Cell::new(Some(on_ready));
     let owner = Owner {
         request: runtimes.consensus.block_on(async { Signals::listen() })?.request,

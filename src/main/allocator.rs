@@ -14,7 +14,7 @@ const SETTINGS: &[u8] = if cfg!(target_os = "macos") {
     // jemalloc has no background thread there, so pages are returned during later allocations.
     b"narenas:4,lg_tcache_max:12,dirty_decay_ms:1000\0"
 } else {
-    b"narenas:4,lg_tcache_max:12,dirty_decay_ms:1000,background_thread:true\0"
+    b"narenas:4,lg_tcache_max:12,dirty_decay_ms:1000,background_thread:true,max_background_threads:1\0"
 };
 
 /// jemalloc reads a C string under this symbol at the first allocation, before `main`.

@@ -91,7 +91,8 @@ impl MemberBuilder {
         self
     }
 
-    /// Sets how many threads serve clients. The minimum is two, and the default one per core.
+    /// Sets how many threads serve clients. The minimum is two. By default there is one for each
+    /// core that the CPU limit and `GOMAXPROCS` allow, up to 16.
     pub fn client_threads(mut self, threads: usize) -> Self {
         self.0.client_threads = Some(threads);
         self

@@ -6,7 +6,7 @@
 
 use super::error::{Error, ErrorKind};
 use super::settings::{Bound, Settings, local_urls};
-use crate::boot::{BootError, Exit, Owner, Runtimes, StopRequest};
+use crate::boot::{BootError, Exit, MIN_FRONT_THREADS, Owner, Runtimes, StopRequest};
 use parking_lot::Mutex;
 use rusd_config::Config;
 use rusd_server::Server;
@@ -123,11 +123,13 @@ fn run(
     };
     let thread_prefix = format!("{}-", config.name.escape_debug());
     loop {
-        let Bound { config, ports, secured, has_new_address } =
+        let Bound { mut config, ports, secured, has_new_address } =
             settings.bind(config.clone()).map_err(Error::from_boot)?;
         let owner = Owner { request: shared.request.clone(), has_new_address, on_ready: &on_ready };
+        config.client_threads =
+            settings.client_threads.map_or(config.client_threads, |it| it.max(MIN_FRONT_THREADS));
         let runtimes =
-            Runtimes::new(&thread_prefix, settings.client_threads).map_err(Error::from_boot)?;
+            Runtimes::new(&thread_prefix, config.client_threads).map_err(Error::from_boot)?;
         let exit = runtimes.run(config, ports, secured, None, &owner);
         *shared.consensus.lock() = Weak::new();
         drop(runtimes);

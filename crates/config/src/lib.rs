@@ -33,6 +33,7 @@ mod storage;
 mod store_url;
 pub mod suggestions;
 pub mod text;
+mod threads;
 mod timing;
 mod ui;
 pub mod urls;
@@ -224,6 +225,8 @@ pub struct Config {
     pub memory_limit_bytes: u64,
     /// `--rusd-memory-budget`: how many bytes of values may stay in memory.
     pub memory_budget_bytes: u64,
+    /// `--rusd-threads`: how many threads serve clients.
+    pub client_threads: usize,
     /// `--rusd-compression`, if it was given.
     pub compression: Option<Compression>,
     /// `--rusd-storage-format`, if it was given.
@@ -389,6 +392,7 @@ impl Config {
                 0 => memory_limit_bytes / 4,
                 bytes => bytes,
             },
+            client_threads: threads::client_threads(size("rusd-threads")),
             compression: storage::compression(flags),
             storage_format: storage::format(flags)?,
             retains_log_for_absent: !flags.is_set("snapshot-catchup-entries"),

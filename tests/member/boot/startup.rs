@@ -402,3 +402,17 @@ async fn the_largest_value_of_each_limit_starts_a_member() {
     let log = cluster.log(0);
     assert!(log.contains("requests above 32 MiB") && !log.contains("panicked"), "{log}");
 }
+
+#[cfg(target_os = "linux")]
+#[tokio::test]
+async fn the_threads_flag_sets_the_number_of_client_threads() {
+    let mut cluster = Cluster::running(1, &["--rusd-threads=23"]).await;
+    let tasks = format!("/proc/{}/task", cluster.members[0].process().pid());
+    // Threads for blocking work have the same name, and come and go.
+    eventually("23 threads for clients", async || {
+        let names = std::fs::read_dir(&tasks).expect("it runs").flatten();
+        let names = names.filter_map(|task| std::fs::read(task.path().join("comm")).ok());
+        (23..26).contains(&names.filter(|name| name == b"front\n").count()).then_some(())
+    })
+    .await;
+}

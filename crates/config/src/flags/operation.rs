@@ -254,6 +254,14 @@ pub const RUSD_ONLY: &[Flag] = &[
          quarter of the process's memory limit. Lower it if other processes need the memory.",
     ),
     flag(
+        "rusd-threads",
+        Uint,
+        "0",
+        Implemented,
+        "Threads that serve clients, from 2 to 1024; 0 means one for each core that the CPU limit \
+         and GOMAXPROCS allow, up to 16. Raise it if reads keep all of them busy.",
+    ),
+    flag(
         "rusd-compression",
         Switch(&["lz4", "none"]),
         "",

@@ -33,11 +33,16 @@ pub struct Budgets {
 impl Budgets {
     /// Sizes the budgets for a member's memory limit.
     pub fn new(memory_bytes: u64) -> Arc<Self> {
+        Self::for_threads(memory_bytes, std::thread::available_parallelism().map_or(1, usize::from))
+    }
+
+    /// Like [`Self::new`], for a member that serves clients on this many threads.
+    pub fn for_threads(memory_bytes: u64, threads: usize) -> Arc<Self> {
         let permits = |count| Arc::new(Semaphore::new(count));
         let read_ahead_bytes = (memory_bytes / READ_AHEAD_DIVISOR).max(READ_AHEAD_BYTES_MIN);
         let read_ahead_bytes_max = u32::try_from(read_ahead_bytes).unwrap_or(u32::MAX >> 1);
         Arc::new(Self {
-            reads: permits(2 * std::thread::available_parallelism().map_or(1, usize::from)),
+            reads: permits(2 * threads),
             searches: permits(CONCURRENT_SEARCHES_MAX),
             search_slice: Mutex::new(()),
             snapshots: permits(CONCURRENT_SNAPSHOTS_MAX),
