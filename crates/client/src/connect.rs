@@ -74,6 +74,11 @@ impl EndpointConnector {
         self.dial_http_with(endpoint, self.uses_tls(endpoint)).await
     }
 
+    /// Connects for HTTP/2.
+    pub async fn dial_http2(&self, endpoint: &str) -> io::Result<Stream> {
+        self.dialer.clone().for_clients().dial(&[self.url(endpoint)]).await
+    }
+
     pub(super) async fn dial_http_with(
         &self,
         endpoint: &str,

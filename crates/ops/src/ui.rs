@@ -10,7 +10,8 @@ use axum::body::{Body, Bytes, to_bytes};
 use axum::extract::{Request, State};
 use axum::http::{HeaderValue, Method, StatusCode, header};
 use axum::response::{IntoResponse, Response};
-use hyper_util::rt::TokioIo;
+use hyper::client::conn::{http1, http2};
+use hyper_util::rt::{TokioExecutor, TokioIo};
 use rusd_client::http1::HttpError;
 use rusd_client::{EndpointConnector, User};
 use rusd_ctl::Invocation;
@@ -47,6 +48,9 @@ const READ_ROUTES: [&str; 15] = [
     "rusd/recent",
     "rusd/search",
 ];
+/// Before a path, this asks the member to take the user from the certificate. It needs HTTP/2. A
+/// member responds with 404 if the certificate names no user.
+const AS_CERTIFICATE: &str = "/rusd.ui.AsCertificate";
 const ABOUT: &str = "/ui/about.json";
 /// Two of the largest values, in base64.
 const MAX_BODY_BYTES: usize = 96 << 20;
@@ -62,7 +66,7 @@ static UI: Command = Command {
     details: "Prints a URL on 127.0.0.1, and serves it until it is interrupted. The browser needs no\n\
               certificate. Whoever has the URL can read what these credentials can read.\n\n\
               Without endpoints it uses the member on this host. With authentication enabled, the UI\n\
-              asks for a password unless --user is given.",
+              acts as --user, or else as the user that --cert names, or else asks for a password.",
     examples: "rusd ui --endpoints=https://10.0.0.1:2379 --cacert=ca.crt --cert=root.crt --key=root.key",
     flags: &[Flag::new("port", FlagKind::Int, "0", "Port to listen on; by default a free one")],
     ..DEFAULT_COMMAND
@@ -202,6 +206,16 @@ impl Proxy {
 
     /// Sends a request as the user of the flags. If that cannot log in, the UI asks for another.
     async fn send_as_user(&self, method: &Method, path: &str, body: Bytes) -> io::Result<Response> {
+        let has_only_certificate = matches!(self.settings.user, User::Anonymous)
+            && !self.settings.secure.certificate.is_empty();
+        if has_only_certificate
+            && method == Method::POST
+            && let Ok(response) =
+                self.send(method, &format!("{AS_CERTIFICATE}{path}"), body.clone(), None).await
+            && response.status() != StatusCode::NOT_FOUND
+        {
+            return Ok(response);
+        }
         let token = self.auth_token.lock().await.clone();
         let response = self.send(method, path, body.clone(), token.as_ref()).await?;
         if !response.status().is_client_error() {
@@ -232,10 +246,13 @@ impl Proxy {
             let endpoint = &endpoints[turn % endpoints.len()];
             let url = self.connector.url(endpoint);
             let host = url.split_once("://").filter(|(scheme, _)| scheme.starts_with("http"));
-            let mut request = Request::builder()
+            let host = host.map_or("localhost", |(_, host)| host);
+            let target = match path.starts_with(AS_CERTIFICATE) {
+                true => Request::builder().uri(format!("https://{host}{path}")),
+                false => Request::builder().uri(path).header(header::HOST, host),
+            };
+            let mut request = target
                 .method(method)
-                .uri(path)
-                .header(header::HOST, host.map_or("localhost", |(_, host)| host))
                 // The gateway admits a certificate with a name only for the UI.
                 .header("sec-fetch-site", "same-origin")
                 .body(Body::from(body.clone()))
@@ -252,12 +269,21 @@ impl Proxy {
 
     async fn exchange(&self, endpoint: &str, request: Request) -> Result<Response, HttpError> {
         let limit = Some(self.settings.dial_timeout).filter(|limit| !limit.is_zero());
-        let dial = timeout(limit.unwrap_or(RESPONSE_TIMEOUT), self.connector.dial_http(endpoint));
-        let stream = TokioIo::new(dial.await.map_err(io::Error::from)??);
-        let (mut sender, connection) = hyper::client::conn::http1::handshake(stream).await?;
-        // It ends with the response's body.
-        tokio::spawn(connection);
-        let response = timeout(RESPONSE_TIMEOUT, sender.send_request(request)).await;
+        let limit = limit.unwrap_or(RESPONSE_TIMEOUT);
+        // Each connection ends with the response's body.
+        let response = if request.uri().path().starts_with(AS_CERTIFICATE) {
+            let dial = timeout(limit, self.connector.dial_http2(endpoint));
+            let stream = TokioIo::new(dial.await.map_err(io::Error::from)??);
+            let (mut sender, connection) = http2::handshake(TokioExecutor::new(), stream).await?;
+            tokio::spawn(connection);
+            timeout(RESPONSE_TIMEOUT, sender.send_request(request)).await
+        } else {
+            let dial = timeout(limit, self.connector.dial_http(endpoint));
+            let stream = TokioIo::new(dial.await.map_err(io::Error::from)??);
+            let (mut sender, connection) = http1::handshake(stream).await?;
+            tokio::spawn(connection);
+            timeout(RESPONSE_TIMEOUT, sender.send_request(request)).await
+        };
         let mut response = response.map_err(io::Error::from)??;
         response.headers_mut().remove(header::ACCESS_CONTROL_ALLOW_ORIGIN);
         response.headers_mut().remove(header::TRANSFER_ENCODING);

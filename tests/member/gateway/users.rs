@@ -262,13 +262,7 @@ async fn rusd_ui_reads_with_the_clients_credentials_and_never_writes() {
     let down = rusd_testkit::ports::free();
     command.arg(format!("--endpoints=https://127.0.0.1:{down},https://127.0.0.1:{member}"));
     let ui = Process::spawn(command, &cluster.root().join("ui.log"));
-    let (port, prefix): (u16, String) = eventually("the URL", || async {
-        let log = ui.log();
-        let (rest, _) = log.split_once("\nhttp://127.0.0.1:")?.1.split_once("/ui\n")?;
-        let (port, token) = rest.split_once('/')?;
-        Some((port.parse().ok()?, format!("/{token}")))
-    })
-    .await;
+    let (port, prefix) = address_of(&ui).await;
     assert!(ui.log().contains("ETCDCTL_USER=root:***\n"), "{}", ui.log());
     let call = |path: &str| ask("POST", &format!("{prefix}{path}")).with_body(r#"{"key":"YQ=="}"#);
     for (request, status) in [
@@ -328,4 +322,56 @@ async fn denied_writes_never_enter_the_log() {
     }
     // The member may still propose its own version.
     assert!(committed().await.expect("a metric") < before + 5.0);
+}
+
+/// Platforms such as Kamaji give their users certificates and no passwords.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn rusd_ui_acts_as_the_user_of_its_certificate_and_browsers_do_not() {
+    let (cluster, authority) = with_certificates(None).await;
+    let member = cluster.members[0].client_port;
+    add_users(member).await;
+    let mut command = Command::new(rusd());
+    command.args(["ui", "--debug", "--cacert=ca.crt", "--cert=alice.crt", "--key=alice.key"]);
+    command.arg(format!("--endpoints=https://127.0.0.1:{member}")).current_dir(cluster.root());
+    let ui = Process::spawn(command, &cluster.root().join("ui.log"));
+    let (port, prefix) = address_of(&ui).await;
+    let call = async |path: &str, key: &str| {
+        let request = ask("POST", &format!("{prefix}{path}"));
+        request.with_body(format!(r#"{{"key":"{key}"}}"#)).send(port).await
+    };
+    for path in ["/v3/kv/range", "/ui/api/versions"] {
+        let reply = call(path, "YQ==").await;
+        assert_eq!(reply.status, 200, "{path}: {}", reply.body);
+        assert!(call(path, "Yg==").await.body.contains("permission denied"), "{path}");
+    }
+    assert_eq!(call("/v3/kv/put", "YQ==").await.status, 403);
+
+    // What a browser or an ordinary reverse proxy can send does not get that user.
+    for (version, header, expected) in [
+        ("--http2", "x: y", " 200"),
+        ("--http1.1", "x: y", " 404"),
+        ("--http2", &format!("Origin: https://127.0.0.1:{member}"), " 404"),
+    ] {
+        let more = [version, "--data", r#"{"key":"YQ=="}"#, "-H", header];
+        let path = "/rusd.ui.AsCertificate/ui/api/versions";
+        let reply = curl(member, &authority, "alice", path, &more);
+        assert!(reply.ends_with(expected), "{version} {header}: {reply}");
+    }
+
+    // A certificate that names no user leads to the sign-in form.
+    let root = token(member, "root").await;
+    let delete = post("auth/user/delete", r#"{"name":"alice"}"#).with("authorization", root);
+    assert_eq!(delete.send(member).await.status, 200);
+    assert!(call("/v3/kv/range", "YQ==").await.body.contains("user name is empty"));
+}
+
+/// The port and the secret path that `rusd ui --debug` prints.
+async fn address_of(ui: &Process) -> (u16, String) {
+    eventually("the URL", || async {
+        let log = ui.log();
+        let (rest, _) = log.split_once("\nhttp://127.0.0.1:")?.1.split_once("/ui\n")?;
+        let (port, token) = rest.split_once('/')?;
+        Some((port.parse().ok()?, format!("/{token}")))
+    })
+    .await
 }

@@ -7,10 +7,11 @@ use super::{origin, plain_text};
 use axum::extract::Request;
 use axum::response::Response;
 use http::uri::PathAndQuery;
-use http::{HeaderValue, StatusCode, Uri, header};
+use http::{HeaderValue, Method, StatusCode, Uri, Version, header};
 use rusd_config::UiAccess;
 use rusd_gocompat::quote;
 use rusd_server::Server;
+use rusd_server::access::CertificateName;
 use rusd_server::audit::AuditLog;
 use std::sync::Arc;
 
@@ -18,6 +19,8 @@ use std::sync::Arc;
 pub const GATEWAY: &str = "/v3/";
 /// The prefix that old clients use.
 pub const GATEWAY_BETA: &str = "/v3beta/";
+/// `rusd ui` puts this before a path to act as the user that its certificate names.
+const AS_CERTIFICATE: &str = "/rusd.ui.AsCertificate";
 /// How much of a rejected origin is logged.
 const MAX_ORIGIN_BYTES: usize = 300;
 
@@ -36,17 +39,8 @@ impl AccessControl {
 
     /// Returns `None` to admit a request, or the response that rejects it.
     pub fn check(&self, conn: &ConnInfo, request: &mut Request) -> Option<Response> {
-        let legacy_rest = request
-            .uri()
-            .path_and_query()
-            .and_then(|path| path.as_str().strip_prefix(GATEWAY_BETA));
-        if let Some(Ok(path)) =
-            legacy_rest.map(|rest| PathAndQuery::try_from(format!("{GATEWAY}{rest}")))
-        {
-            let mut parts = request.uri().clone().into_parts();
-            parts.path_and_query = Some(path);
-            *request.uri_mut() = Uri::from_parts(parts).unwrap_or_default();
-        }
+        replace_prefix(request, GATEWAY_BETA, GATEWAY);
+        self.accept_certificate(conn, request);
         if !conn.is_tls {
             return self.check_host(request).or_else(|| self.check_origin(conn, request));
         }
@@ -60,10 +54,31 @@ impl AccessControl {
             .or_else(|| self.check_origin(conn, request))
     }
 
+    /// Lets `rusd ui` act as the user of its certificate, who may have no password.
+    ///
+    /// The gateway otherwise ignores that user, because browsers and reverse proxies present their
+    /// certificates on behalf of others. So the request must be one that only a sender of gRPC can
+    /// make, who is that user already: a POST over HTTP/2, to a path among the gRPC services, and
+    /// without the `Origin` that a browser adds.
+    fn accept_certificate(&self, conn: &ConnInfo, request: &mut Request) {
+        let is_like_grpc = request.version() == Version::HTTP_2
+            && request.method() == Method::POST
+            && !request.headers().contains_key(header::ORIGIN);
+        if is_like_grpc
+            && self.server.config.ui.access != UiAccess::Off
+            && self.has_cert_user(conn)
+            && let Some(certificate) = &conn.remote.certificate
+            && self.server.state.auth().user(&certificate.common_name).is_some()
+            && replace_prefix(request, AS_CERTIFICATE, "")
+        {
+            request.extensions_mut().insert(CertificateName(certificate.common_name[..].into()));
+        }
+    }
+
     fn check_origin(&self, conn: &ConnInfo, request: &Request) -> Option<Response> {
         let path = request.uri().path();
         if !(path.starts_with(GATEWAY) || path.starts_with("/ui"))
-            || request.method() == http::Method::OPTIONS
+            || request.method() == Method::OPTIONS
             || self.allowed(conn, request).is_some()
             || !origin::is_foreign(&self.server.config, conn, request)
         {
@@ -129,6 +144,18 @@ impl AccessControl {
     pub fn allowed(&self, conn: &ConnInfo, request: &Request) -> Option<HeaderValue> {
         origin::allowed(&self.server.config, conn, request)
     }
+}
+
+/// Replaces the start of the request's path. Returns whether it has done so.
+fn replace_prefix(request: &mut Request, old: &str, new: &str) -> bool {
+    let rest = request.uri().path_and_query().and_then(|path| path.as_str().strip_prefix(old));
+    let Some(Ok(path)) = rest.map(|rest| PathAndQuery::try_from(format!("{new}{rest}"))) else {
+        return false;
+    };
+    let mut parts = request.uri().clone().into_parts();
+    parts.path_and_query = Some(path);
+    *request.uri_mut() = Uri::from_parts(parts).unwrap_or_default();
+    true
 }
 
 /// Whether a request over TLS comes from a page of this port. `Sec-Fetch-Site` also survives a

@@ -31,6 +31,7 @@ use axum::response::Response;
 pub(super) use error::unary_error;
 use http::{HeaderMap, HeaderValue, Method, StatusCode, Version, header};
 use response::JsonResponse;
+use rusd_server::access::CertificateName;
 use rusd_transport::RemotePeer;
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -116,11 +117,13 @@ impl Gateway {
         };
         let rpc = async {
             let permit = Arc::clone(&self.permits).acquire_owned().await.expect("never closed");
-            let Ok::<_, Infallible>(response) = self
-                .middleware
-                .for_gateway(remote, caller)
-                .answer(grpc_request(method, &parts.headers, deadline, body))
-                .await;
+            let mut request = grpc_request(method, &parts.headers, deadline, body);
+            // Only `rusd ui` has one: see `AccessControl`.
+            if let Some(name) = parts.extensions.get::<CertificateName>() {
+                request.extensions_mut().insert(name.clone());
+            }
+            let Ok::<_, Infallible>(response) =
+                self.middleware.for_gateway(remote, caller).answer(request).await;
             (response, permit)
         };
         Ok(match with_deadline(deadline, rpc).await {

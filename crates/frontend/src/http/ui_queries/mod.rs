@@ -31,7 +31,7 @@ use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use http::header;
 use rusd_server::Error;
-use rusd_server::access::Credentials;
+use rusd_server::access::{CertificateName, Credentials};
 use rusd_server::audit::AuditedCall;
 use rusd_storage::Rejection;
 use rusd_storage::mvcc::Store;
@@ -174,11 +174,14 @@ impl Worker {
     }
 }
 
-/// Only the token counts: as in the gateway, a browser's certificate grants nothing.
+/// As in the gateway, a browser's certificate grants nothing. That of `rusd ui` may name the user.
 fn credentials(request: &Request, audit: Option<Arc<AuditedCall>>) -> Credentials {
     let mut bare = http::Request::new(());
     if let Some(audit) = audit {
         bare.extensions_mut().insert(audit);
+    }
+    if let Some(name) = request.extensions().get::<CertificateName>() {
+        bare.extensions_mut().insert(name.clone());
     }
     if let Some(token) = request.headers().get(header::AUTHORIZATION) {
         bare.headers_mut().insert(header::AUTHORIZATION, token.clone());
