@@ -300,3 +300,22 @@ async fn the_terminal_is_restored() {
         "{shown:?}"
     );
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_tenant_that_is_shown_in_parts_has_a_total() {
+    let cluster = Cluster::running(1, &[]).await;
+    let client = Client::long_timeout(&cluster.members[0].client_url());
+    fill(&client, "/blue/configmaps/shop/", 300, 1000).await;
+    fill(&client, "/blue/pods/shop/", 20, 100).await;
+    for folder in ["pods", "roles", "nodes"] {
+        fill(&client, &format!("/green/{folder}/shop/"), 10, 100).await;
+    }
+    let seen = top(&cluster, &[]);
+    assert_eq!(row(&seen, "totals", "prefix", "/blue/")["keys"], 320, "{seen:#}");
+    assert_eq!(row(&seen, "prefixes", "prefix", "/green/")["keys"], 30, "{seen:#}");
+    let keys = seen["prefixes"].as_array().expect("a list").iter().map(|row| row["keys"].as_u64());
+    assert_eq!(keys.sum::<Option<u64>>(), Some(350), "the prefixes stay disjoint");
+    let text = run_top(&cluster, &[]).stdout;
+    assert_eq!(text.matches("(total)").count(), 1, "{text}");
+    assert!(text.contains(" /blue/* (total)\n"), "{text}");
+}

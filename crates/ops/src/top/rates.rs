@@ -7,9 +7,12 @@ use rusd_client::pb::inspect::{self, ClientsResponse, PrefixesResponse};
 use rusd_ctl::client::HttpResponse;
 use rusd_ctl::exit::Outcome;
 use rusd_gocompat::quote;
-use serde::Serialize;
+use serde::{Serialize, Serializer};
 use std::cmp::Reverse;
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
+
+/// Deeper folders get no total. This bounds the work for keys with very many slashes.
+const MAX_TOTAL_DEPTH: usize = 16;
 
 /// Sort order of prefixes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -68,6 +71,8 @@ pub struct Rates {
     pub members: Vec<MemberRow>,
     /// Totals for the requested prefix.
     pub keys: Option<PrefixRow>,
+    /// Disjoint prefixes, and among them the totals of those that were divided.
+    #[serde(flatten, serialize_with = "serialize_apart")]
     pub prefixes: Vec<PrefixRow>,
     pub clients: Vec<ClientRow>,
     /// The newest first.
@@ -102,6 +107,9 @@ pub struct PrefixRow {
     pub name: Vec<u8>,
     /// Whether this is a single key.
     pub is_key: bool,
+    /// Whether this is the sum of other rows.
+    #[serde(skip)]
+    pub is_total: bool,
     pub keys: u64,
     pub bytes: u64,
     pub revisions: u64,
@@ -109,7 +117,8 @@ pub struct PrefixRow {
     pub history: u64,
     pub history_growth_per_second: Option<f64>,
     pub changes_per_second: Option<f64>,
-    pub watchers: u64,
+    /// Unknown for a total, because one watcher may count in several of its parts.
+    pub watchers: Option<u64>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize)]
@@ -191,7 +200,9 @@ impl Rates {
                 };
                 rates.revision = prefixes.revision;
                 rates.keys = prefixes.whole.as_ref().map(row);
-                rates.prefixes = prefixes.parts.iter().map(row).collect();
+                let parts: Vec<_> = prefixes.parts.iter().map(row).collect();
+                // The sort is stable, so a total stays above a part with the same figure.
+                rates.prefixes = [totals(&parts), parts].concat();
             }
             Err(why) => rates.notes.push(format!("Prefixes unavailable: {why}.")),
         }
@@ -241,6 +252,55 @@ impl Rates {
             self.clients.sort_by_key(|row| !row.writes_here);
         }
     }
+}
+
+/// Sums the rows below each folder that has several, such as that of a large tenant. A folder is
+/// left out if the one above it, or the whole table, has the same rows.
+fn totals(rows: &[PrefixRow]) -> Vec<PrefixRow> {
+    let mut folders: BTreeMap<&[u8], Vec<&PrefixRow>> = BTreeMap::new();
+    for row in rows {
+        // The slash that begins a key names no folder.
+        let ends = (1..row.name.len()).filter(|at| row.name[*at] == b'/');
+        for end in ends.take(MAX_TOTAL_DEPTH) {
+            folders.entry(&row.name[..=end]).or_default().push(row);
+        }
+    }
+    let mut totals = Vec::new();
+    let mut previous: Option<(&[u8], usize)> = None;
+    for (name, parts) in folders {
+        let is_repeated =
+            previous.is_some_and(|(above, count)| name.starts_with(above) && count == parts.len());
+        previous = Some((name, parts.len()));
+        if is_repeated || parts.len() == 1 || parts.len() == rows.len() {
+            continue;
+        }
+        let sum = |figure: fn(&PrefixRow) -> u64| {
+            parts.iter().map(|part| figure(part)).fold(0, u64::saturating_add)
+        };
+        let sum_rates = |figure: fn(&PrefixRow) -> Option<f64>| {
+            parts.iter().map(|part| figure(part)).sum::<Option<f64>>().map(rounded)
+        };
+        totals.push(PrefixRow {
+            prefix: printable(name),
+            name: name.to_vec(),
+            is_key: false,
+            is_total: true,
+            keys: sum(|part| part.keys),
+            bytes: sum(|part| part.bytes),
+            revisions: sum(|part| part.revisions),
+            history: sum(|part| part.history),
+            history_growth_per_second: sum_rates(|part| part.history_growth_per_second),
+            changes_per_second: sum_rates(|part| part.changes_per_second),
+            watchers: None,
+        });
+    }
+    totals
+}
+
+/// Writes the fields `prefixes` and `totals`, so that a script can add up the former.
+fn serialize_apart<S: Serializer>(rows: &[PrefixRow], serializer: S) -> Result<S::Ok, S::Error> {
+    let (totals, prefixes): (Vec<_>, Vec<_>) = rows.iter().partition(|row| row.is_total);
+    serializer.collect_map([("prefixes", prefixes), ("totals", totals)])
 }
 
 fn all(prefixes: &PrefixesResponse) -> impl Iterator<Item = &inspect::Prefix> {
@@ -330,7 +390,8 @@ fn prefix(part: &inspect::Prefix, was: Option<u64>, window_millis: u64, seconds:
         history_growth_per_second: was
             .and_then(|was| rate(part.history_bytes as f64 - was as f64, seconds)),
         changes_per_second: rate(part.changes as f64, window_millis as f64 / 1000.0),
-        watchers: part.watchers,
+        watchers: Some(part.watchers),
+        is_total: false,
     }
 }
 

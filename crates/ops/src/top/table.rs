@@ -110,8 +110,12 @@ pub fn prefixes(rows: &[PrefixRow]) -> Table {
             iec_bytes(row.history),
             size(row.history_growth_per_second),
             figure(row.changes_per_second),
-            row.watchers.to_string(),
-            if row.is_key { row.prefix.clone() } else { format!("{}*", row.prefix) },
+            row.watchers.map_or_else(|| UNKNOWN.into(), |watchers| watchers.to_string()),
+            match row {
+                PrefixRow { is_key: true, .. } => row.prefix.clone(),
+                PrefixRow { is_total: true, .. } => format!("{}* (total)", row.prefix),
+                _ => format!("{}*", row.prefix),
+            },
         ]
     };
     Table::new(
@@ -196,6 +200,7 @@ fn numbers_are_aligned_and_names_come_last() {
         history: 3000,
         history_growth_per_second: growth,
         changes_per_second: Some(0.25),
+        watchers: Some(0),
         ..PrefixRow::default()
     };
     let table = prefixes(&[
