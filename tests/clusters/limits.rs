@@ -1,9 +1,13 @@
 //! `rusd limit`: a limit set through one member is replicated and persistent.
 
 use crate::undo::{command, json_lines};
+use rusd::pb::etcdserverpb::compare::{CompareTarget, TargetUnion};
+use rusd::pb::etcdserverpb::{
+    Compare, PutRequest, RangeRequest, RequestOp, TxnRequest, request_op,
+};
 use rusd_testkit::client::Client;
 use rusd_testkit::cluster::Cluster;
-use rusd_testkit::operator::{QUICK, grow, retry, wait_equal};
+use rusd_testkit::operator::{CALM, QUICK, grow, retry, wait_equal};
 use rusd_testkit::process::{RunOutput, run};
 use rusd_testkit::{TEST_TIMEOUT, eventually, rusd};
 use serde_json::json;
@@ -164,4 +168,108 @@ async fn invalid_arguments_are_explained() {
         (limit(&cluster, "list").stdout.as_str(), limit(&cluster, "list -wjson").stdout.as_str()),
         ("", "{\"limits\":[]}\n")
     );
+}
+
+/// An object of Kubernetes, with `padding` more bytes.
+fn object(version: &str, kind: &str, metadata: &str, padding: usize) -> String {
+    let head = format!(r#""apiVersion":"{version}","kind":"{kind}","metadata":{{{metadata}}}"#);
+    format!(r#"{{{head},"spec":"{}"}}"#, "x".repeat(padding))
+}
+
+fn marked_pod(padding: usize) -> String {
+    object("v1", "Pod", r#""deletionTimestamp":"2026-01-01T00:00:00Z""#, padding)
+}
+
+/// Replaces a value as the API server does. Returns whether the size limit has let it pass.
+async fn update(client: &Client, key: &'static str, value: String) -> bool {
+    let range = RangeRequest { key: key.into(), ..RangeRequest::default() };
+    let found = retry("a read", || async { client.kv.clone().range(range.clone()).await }).await;
+    let revision = found.into_inner().kvs.first().map_or(0, |kv| kv.mod_revision);
+    let compare = Compare {
+        key: key.into(),
+        target: CompareTarget::Mod as i32,
+        target_union: Some(TargetUnion::ModRevision(revision)),
+        ..Compare::default()
+    };
+    let put = PutRequest { key: key.into(), value: value.into(), ..PutRequest::default() };
+    let success = vec![RequestOp { request: Some(request_op::Request::RequestPut(put)) }];
+    let txn = TxnRequest { compare: vec![compare], success, failure: Vec::new() };
+    match client.kv.clone().txn(txn).await {
+        Ok(response) => {
+            let response = response.into_inner();
+            assert!(response.succeeded && response.responses.len() == 1, "{response:?}");
+            true
+        }
+        Err(status) => {
+            assert_eq!(status.message(), FULL);
+            false
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn kubernetes_can_mark_objects_above_a_size_limit_within_bounds() {
+    let mut cluster = Cluster::prepare(3, &CALM);
+    cluster.members[2].environment.push(("RUSD_TEST_PROTOCOL".into(), "1-5".into()));
+    cluster.start_all();
+    cluster.wait_all().await;
+    let client = cluster.client(0);
+    let lease = |padding| object("coordination.k8s.io/v1", "Lease", "", padding);
+    let encrypted = |padding| format!("k8s:enc:aescbc:v1:one:{}", "x".repeat(padding));
+    client.put("/t/pods/a", object("v1", "Pod", "", 0)).await.expect("a put");
+    client.put("/t/leases/a", lease(0)).await.expect("a put");
+    client.put("/t/secrets/a", encrypted(0)).await.expect("a put");
+    client.put("/t/junk", "x".repeat(1 << 20)).await.expect("a put");
+    done(&limit(&cluster, "set /t/ --size=1KiB"));
+    wait_equal(&cluster, &[0, 1, 2]).await;
+    assert!(!update(&client, "/t/pods/a", marked_pod(0)).await, "one member cannot read that");
+
+    cluster.terminate(2).await;
+    cluster.members[2].environment.clear();
+    cluster.start(2);
+    cluster.wait_ready(2).await;
+    wait_equal(&cluster, &[0, 1, 2]).await;
+    eventually("an overdraft", || async {
+        update(&client, "/t/pods/a", marked_pod(0)).await.then_some(())
+    })
+    .await;
+    for (key, value, passes) in [
+        ("/t/leases/a", lease(1), true),
+        ("/t/secrets/a", encrypted(32), true),
+        ("/t/secrets/a", encrypted(3000), false),
+        ("/t/pods/a", object("v1", "Pod", "", 100), false),
+        ("/t/pods/a", marked_pod(17 << 10), false),
+        ("/t/pods/new", marked_pod(0), false),
+    ] {
+        assert_eq!(update(&client, key, value.clone()).await, passes, "{key} {value:.80}");
+    }
+    let mut steps = 0;
+    while update(&client, "/t/pods/a", marked_pod((steps + 1) * 10_000)).await {
+        steps += 1;
+    }
+    assert_eq!(steps, 26, "the overdraft is 256 KiB");
+    wait_equal(&cluster, &[0, 1, 2]).await;
+
+    let status = run(command(&cluster, &["status"]), TEST_TIMEOUT);
+    assert!(status.stdout.contains(r#""/t/" is at its size limit"#), "{status:?}");
+    let report = json_lines(&run(command(&cluster, &["status", "-wjson"]), TEST_TIMEOUT)).remove(0);
+    assert!(!report["findings"].to_string().contains("/t/"), "it is no fault of the cluster");
+    done(&limit(&cluster, "set /t/ --size=1GiB"));
+    let status = run(command(&cluster, &["status"]), TEST_TIMEOUT);
+    assert!(!status.stdout.contains("size limit"), "{status:?}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_flood_of_one_folder_leaves_room_for_the_others() {
+    let cluster = Cluster::running(1, &[]).await;
+    let client = cluster.client(0);
+    done(&limit(&cluster, "set /t/ --writes=5/s"));
+    done(&limit(&cluster, "set /t/events/ --writes=0/s"));
+    for folder in ["leases", "minions", "masterleases"] {
+        // The last put finds the bucket empty.
+        while client.put("/t/configmaps/a", "").await.is_err() {}
+        while client.put("/t/configmaps/a", "").await.is_ok() {}
+        client.put(format!("/t/{folder}/a"), "").await.expect("it borrows");
+    }
+    client.put("/t/events/a", "").await.expect_err("a nested limit still applies");
 }

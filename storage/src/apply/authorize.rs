@@ -146,6 +146,7 @@ impl Authorizer<'_> {
                 Some(Operation::Put(put)) => self.put(put),
                 Some(Operation::DeleteRange(delete)) => self.delete(delete),
                 Some(Operation::Txn(nested)) => self.txn(&nested.0),
+                Some(Operation::Overdraft(_)) => Ok(()),
                 // A newer release's operation: applying the txn will stop this member.
                 None => Ok(()),
             }

@@ -3,7 +3,8 @@
 //! Size is what `rusd top` shows: the bytes of all live keys and their values. An entry's effect is
 //! computed exactly before it changes anything, from the index's subtree sums: `after = before -
 //! deleted - replaced + put`. All members have the same sums, so the decision is deterministic. An
-//! entry that grows nothing always passes, even while a limit is exceeded.
+//! entry that grows nothing always passes, even while a limit is exceeded. So does one with an
+//! overdraft, which its proposer has granted (`crates/server/src/limits/overdraft.rs`).
 
 use super::StateParts;
 use crate::command::{DeleteRange, Put};
@@ -19,6 +20,7 @@ pub struct SizeEffect<'t> {
     deleted: Spans<'t>,
     /// The keys that the entry puts and doesn't delete again, with the size of key and value.
     put: BTreeMap<&'t [u8], u64>,
+    may_overdraw: bool,
 }
 
 impl<'t> SizeEffect<'t> {
@@ -49,8 +51,16 @@ impl<'t> SizeEffect<'t> {
         self.deleted.insert(start, end);
     }
 
+    /// Exempts the entry from all size limits.
+    pub fn overdraw(&mut self) {
+        self.may_overdraw = true;
+    }
+
     /// Rejects the entry if it grows a prefix beyond its limit.
     pub fn check(&self, parts: &StateParts) -> Result<(), Rejection> {
+        if self.may_overdraw {
+            return Ok(());
+        }
         let (limits, store) = (parts.limits.view(), &parts.store);
         let sizes = limits.sizes();
         // Bytes added and replaced by puts, per limit. Without a put nothing can grow.

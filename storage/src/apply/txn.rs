@@ -118,7 +118,7 @@ fn check<'t>(
                 nested.next().expect("one path per nested txn"),
                 deleted,
             )?,
-            None => Ok(()),
+            Some(operation::Operation::Overdraft(_)) | None => Ok(()),
         };
         if checked.is_err() {
             return Ok(checked);
@@ -175,6 +175,7 @@ fn add_size_effect<'t>(
                     effect,
                 );
             }
+            Some(operation::Operation::Overdraft(_)) => effect.overdraw(),
             Some(operation::Operation::Range(_)) | None => {}
         }
     }
@@ -209,6 +210,7 @@ fn run(
                 let responses = run(parts, write, &inner.0, path)?;
                 Response::Txn { revision: 0, succeeded: path.succeeded, responses }
             }
+            Some(operation::Operation::Overdraft(_)) => continue,
             None => return Err(ReadError::Rejected(Rejection::KeyNotFound)),
         };
         responses.push(response);

@@ -29,6 +29,8 @@ pub const LIMITS_SINCE: u32 = 4;
 /// The version that introduced [`super::DeltaTxn`]. It is applied as a plain txn and leaves no
 /// trace in the state, so it does not raise `State::oldest_reader`.
 pub const DELTAS_SINCE: u32 = 5;
+/// The version that introduced [`Operation::Overdraft`].
+pub const OVERDRAFTS_SINCE: u32 = 6;
 
 /// The oldest peer protocol whose members can read a command.
 pub fn since(command: &Command) -> u32 {
@@ -79,6 +81,7 @@ fn txn_since(txn: &Txn) -> u32 {
     let operations = txn.success.iter().chain(&txn.failure).map(|op| match &op.operation {
         Some(Operation::Txn(nested)) => txn_since(&nested.0),
         Some(Operation::Range(range)) => range_since(range),
+        Some(Operation::Overdraft(_)) => OVERDRAFTS_SINCE,
         Some(Operation::Put(_) | Operation::DeleteRange(_)) | None => FIRST_PROTOCOL,
     });
     operations.chain(txn.compare.iter().map(compare_since)).fold(FIRST_PROTOCOL, u32::max)

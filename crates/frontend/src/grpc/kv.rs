@@ -229,6 +229,7 @@ impl Api {
     ) -> Result<CheckedWrite, Status> {
         let principal = self.access.write(credentials, &command).await?;
         let deletes = rusd_server::limits::admit(&self.server, &command)?;
+        command = rusd_server::limits::with_overdraft(&self.server, command);
         quota::admit(&self.server, quota::cost(&command)).await?;
         let store = self.server.state.store();
         let rewritten_max = self.budgets.rewritten_bytes_max;

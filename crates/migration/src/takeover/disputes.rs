@@ -48,13 +48,13 @@ fn passes_older_checks(txn: &Txn, may: &Permissions) -> bool {
             Operation::Range(range) => may.may_read(&range.key, &range.range_end),
             Operation::Put(put) => may.may_write(&put.key, &[]),
             Operation::DeleteRange(delete) => may.may_write(&delete.key, &delete.range_end),
-            Operation::Txn(_) => true,
+            Operation::Txn(_) | Operation::Overdraft(_) => true,
         })
 }
 
 fn passes_newer_checks(state: &impl PriorState, txn: &Txn, may: &Permissions) -> bool {
     operations(txn).all(|operation| match operation {
-        Operation::Range(_) => true,
+        Operation::Range(_) | Operation::Overdraft(_) => true,
         Operation::Put(put) => {
             (!put.prev_kv || may.may_read(&put.key, &[]))
                 && (put.lease == 0 || state.may_write_lease(may, put.lease))
@@ -76,7 +76,7 @@ fn has_inverted_range(txn: &Txn) -> bool {
             Operation::Range(range) => is_inverted(&range.key, &range.range_end),
             Operation::DeleteRange(delete) => is_inverted(&delete.key, &delete.range_end),
             Operation::Txn(nested) => has_inverted_range(&nested.0),
-            Operation::Put(_) => false,
+            Operation::Put(_) | Operation::Overdraft(_) => false,
         })
 }
 

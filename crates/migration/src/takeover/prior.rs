@@ -129,7 +129,7 @@ impl Projection {
             match operation {
                 Operation::Put(put) => self.attach(put),
                 Operation::Txn(nested) => self.attach_all(&nested.0),
-                Operation::Range(_) | Operation::DeleteRange(_) => {}
+                Operation::Range(_) | Operation::DeleteRange(_) | Operation::Overdraft(_) => {}
             }
         }
     }

@@ -149,7 +149,7 @@ fn writes(txn: Txn, response: &Response) -> etcd::TxnRequest {
     let branch = if *succeeded { txn.success } else { txn.failure };
     let success = branch.into_iter().zip(responses).filter_map(|(operation, response)| {
         let request = match operation.operation? {
-            Operation::Range(_) => return None,
+            Operation::Range(_) | Operation::Overdraft(_) => return None,
             Operation::Put(command) => Request::RequestPut(put(command)),
             Operation::DeleteRange(command) => Request::RequestDeleteRange(delete(command)),
             Operation::Txn(nested) => Request::RequestTxn(Nested(writes(nested.0, response))),

@@ -4,7 +4,7 @@
 //! ```text
 //! cluster.rs: endpoints -> members -> inspector.rs: probes each, concurrently
 //!   -> member.rs: per-member status; foreign.rs: endpoints of other clusters
-//!   -> peers.rs: what the members know of each other
+//!   -> peers.rs: what the members know of each other; limits.rs: prefixes at their limits
 //!   -> rusd-health: health checks
 //!   -> show.rs: text, or JSON
 //! ```
@@ -15,6 +15,7 @@
 mod cluster;
 mod foreign;
 mod inspector;
+mod limits;
 pub(crate) mod local;
 mod member;
 mod peers;
@@ -107,6 +108,8 @@ pub async fn check(
 async fn observe(inspector: &Inspector) -> Outcome<Cluster> {
     let mut cluster = inspect_cluster(inspector).await?;
     peers::consult(inspector, &mut cluster).await;
+    let reached = limits::reached(inspector, &cluster).await;
+    cluster.notes.extend(reached);
     Ok(cluster)
 }
 
@@ -234,7 +237,7 @@ Exits with 0 if the cluster is healthy, and 1 if something needs attention.
   findings[]
     name, members[], text
     next[]            on, command
-  notes[]             checks that were skipped
+  notes[]             checks that were skipped, and prefixes at their limits
 
 Names of findings: no_answer, no_majority, no_agreement, no_leader,
 member_down, alarm_nospace, alarm_corrupt, alarm, histories_differ,

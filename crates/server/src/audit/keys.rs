@@ -141,7 +141,7 @@ impl KeyList {
                 Some(Op::Put(put)) => self.add_put(config, put),
                 Some(Op::DeleteRange(delete)) => self.add_delete(config, delete, response),
                 Some(Op::Txn(nested)) => self.add_txn(config, &nested.0, response),
-                None => {}
+                Some(Op::Overdraft(_)) | None => {}
             }
         }
     }

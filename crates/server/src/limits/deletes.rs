@@ -2,6 +2,7 @@
 //! and only if they deleted a key. Otherwise any client could use up a limit at no cost.
 
 use super::Meter;
+use super::write_limit::Folder;
 use rusd_storage::command::operation::Operation;
 use rusd_storage::command::proposal::Command;
 use rusd_storage::command::{DeleteRange, Response, Txn};
@@ -18,8 +19,8 @@ pub struct PendingDeletes(Node);
 enum Node {
     #[default]
     Other,
-    /// A delete, with the limits whose prefixes it overlaps.
-    Delete(Vec<Arc<Meter>>),
+    /// A delete, with the limits whose prefixes it overlaps, and its folder under each.
+    Delete(Vec<(Arc<Meter>, Folder)>),
     Txn {
         success: Vec<Node>,
         failure: Vec<Node>,
@@ -45,7 +46,11 @@ impl PendingDeletes {
 impl Node {
     fn delete(meters: &PrefixMap<Arc<Meter>>, delete: &DeleteRange) -> Self {
         let overlapped = meters.overlapping(&delete.key, &delete.range_end);
-        Self::Delete(overlapped.map(|index| meters.at(index).1.clone()).collect())
+        let charged = overlapped.map(|index| {
+            let (prefix, meter) = meters.at(index);
+            (meter.clone(), Folder::of(prefix, &delete.key))
+        });
+        Self::Delete(charged.collect())
     }
 
     fn txn(meters: &PrefixMap<Arc<Meter>>, txn: &Txn) -> Self {
@@ -63,11 +68,9 @@ impl Node {
     fn charge(&self, response: &Response) {
         match (self, response) {
             (Self::Delete(meters), Response::DeleteRange { deleted: 1.., .. }) => {
-                for meter in meters {
-                    meter
-                        .writes
-                        .lock()
-                        .charge_delete(meter.max.load(Ordering::Relaxed), Instant::now());
+                for (meter, folder) in meters {
+                    let per_second = meter.max.load(Ordering::Relaxed);
+                    meter.writes.lock().charge_delete(per_second, *folder, Instant::now());
                 }
             }
             (Self::Txn { success, failure }, Response::Txn { succeeded, responses, .. }) => {
@@ -89,7 +92,8 @@ fn only_deletes_that_had_an_effect_are_charged() {
             .collect();
         PendingDeletes::of(&meters, &command).charge(&response);
         let past = Instant::now() - Duration::from_secs(1);
-        let is_charged = |place: &usize| !meters.at(*place).1.writes.lock().take(1, 1, past);
+        let is_charged =
+            |place: &usize| !meters.at(*place).1.writes.lock().bucket.take(1, 1, 0.0, past);
         (0..3).filter(is_charged).collect::<Vec<usize>>()
     };
     let range = |key: &'static str, end: &'static str| DeleteRange {

@@ -3,9 +3,10 @@
 //!
 //! | limit | enforced by |
 //! |---|---|
-//! | writes per second | `crates/frontend/src/grpc/kv.rs` |
+//! | writes per second | `write_limit.rs` |
 //! | requests in flight | `crates/frontend/src/grpc/middleware/in_flight.rs` |
 //! | size | all members, at apply time: `storage/src/apply/size.rs` |
+//! | deletions through Kubernetes above a size limit | `overdraft.rs` |
 //! | history of a prefix with a size limit | `history.rs` |
 //!
 //! The limits are defined in the replicated state; this module tracks their current usage. Without
@@ -13,12 +14,15 @@
 
 mod deletes;
 mod history;
+mod overdraft;
 mod token_bucket;
+mod write_limit;
 
 pub use deletes::PendingDeletes;
 
 use crate::{Error, Server};
 use bytes::Bytes;
+use overdraft::SizeLimit;
 use parking_lot::{Mutex, RwLock};
 use rusd_storage::apply::State;
 use rusd_storage::command::limit::Kind;
@@ -30,7 +34,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Instant;
-use token_bucket::TokenBucket;
+use write_limit::{Folder, WriteLimit};
 
 /// Admits a write. Its deletes are charged once the response shows which of them had an effect.
 ///
@@ -42,11 +46,27 @@ pub fn admit(server: &Server, command: &Command) -> Result<PendingDeletes, Error
     }
     let meters = server.limits.meters();
     for index in puts(&meters.sizes, command).into_keys() {
-        let (prefix, max_bytes) = meters.sizes.at(index);
-        history::check(server, prefix, *max_bytes)?;
+        let (prefix, limit) = meters.sizes.at(index);
+        history::check(server, prefix, limit.max_bytes)?;
     }
     meters.take_tokens(command)?;
     Ok(PendingDeletes::of(&meters.writes, command))
+}
+
+/// Adds an overdraft to a step of a deletion that a size limit would reject.
+///
+/// Older releases cannot read the result, so it is added only once all members support it.
+pub fn with_overdraft(server: &Server, command: Command) -> Command {
+    let Command::Txn(txn) = &command else { return command };
+    if !server.limits.has_any()
+        || !overdraft::is_due(&server.limits.meters().sizes, &server.state.store(), txn)
+    {
+        return command;
+    }
+    let mut txn = txn.clone();
+    txn.success.push(Operation { operation: Some(operation::Operation::Overdraft(true)) });
+    let overdrawn = Command::Txn(txn);
+    if server.propose.is_supported(&overdrawn) { overdrawn } else { command }
 }
 
 /// Tracks the usage of all limits.
@@ -62,21 +82,30 @@ struct Meters {
     all: BTreeMap<LimitExceeded, Arc<Meter>>,
     /// The write-rate meters again, indexed by key prefix.
     writes: PrefixMap<Arc<Meter>>,
-    /// The size limits in bytes, by key prefix.
-    sizes: PrefixMap<u64>,
+    /// The size limits, by key prefix.
+    sizes: PrefixMap<SizeLimit>,
 }
 
 impl Meters {
     /// Charges a command's puts to all write-rate limits that apply, or to none if one is exceeded.
     fn take_tokens(&self, command: &Command) -> Result<(), LimitExceeded> {
-        let (mut passed, now) = (Vec::<(&Meter, u64)>::new(), Instant::now());
-        for (index, count) in puts(&self.writes, command) {
+        let now = Instant::now();
+        let mut passed: Vec<(&Meter, Vec<Folder>)> = Vec::new();
+        for (index, folders) in puts(&self.writes, command) {
             let (prefix, meter) = self.writes.at(index);
-            if !meter.writes.lock().take(meter.max.load(Ordering::Relaxed), count, now) {
-                passed.into_iter().for_each(|(meter, count)| meter.writes.lock().refund(count));
+            if !meter.writes.lock().take(meter.max.load(Ordering::Relaxed), &folders, now) {
+                for (meter, folders) in passed {
+                    meter.writes.lock().bucket.refund(folders.len() as u64);
+                }
                 return Err(LimitExceeded { kind: Kind::Writes, name: prefix.clone() });
             }
-            passed.push((meter, count));
+            passed.push((meter, folders));
+        }
+        for (meter, folders) in passed {
+            let mut limit = meter.writes.lock();
+            for folder in folders {
+                limit.record(folder);
+            }
         }
         Ok(())
     }
@@ -86,7 +115,7 @@ impl Meters {
 struct Meter {
     max: AtomicU64,
     in_flight: AtomicU64,
-    writes: Mutex<TokenBucket>,
+    writes: Mutex<WriteLimit>,
 }
 
 impl Meter {
@@ -94,7 +123,7 @@ impl Meter {
         Self {
             max: AtomicU64::new(max),
             in_flight: AtomicU64::new(0),
-            writes: Mutex::new(TokenBucket::new(Instant::now())),
+            writes: Mutex::new(WriteLimit::new(Instant::now())),
         }
     }
 }
@@ -160,7 +189,8 @@ impl Limiter {
         }
         let writes = meters.all.iter().filter(|(limit, _)| limit.kind == Kind::Writes);
         meters.writes = writes.map(|(limit, meter)| (limit.name.clone(), meter.clone())).collect();
-        meters.sizes = view.of(Kind::Size).map(|(prefix, max)| (prefix.clone(), max)).collect();
+        let sizes = view.of(Kind::Size).map(|(prefix, max)| (prefix.clone(), SizeLimit::new(max)));
+        meters.sizes = sizes.collect();
         *current = Arc::new(meters);
         current.clone()
     }
@@ -186,7 +216,7 @@ impl Limiter {
             max: meter.max.load(Ordering::Relaxed),
             used: match limit.kind {
                 Kind::Size => store.prefix_total(&limit.name).sum.bytes,
-                Kind::Writes => meter.writes.lock().last_second(now),
+                Kind::Writes => meter.writes.lock().bucket.last_second(now),
                 _ => meter.in_flight.load(Ordering::Relaxed),
             },
         };
@@ -194,40 +224,47 @@ impl Limiter {
     }
 }
 
-/// Counts a command's puts under each prefix. It is not known yet which branch of a transaction
+/// The folder of each put, by the index of the prefix that it is under.
+type Puts = BTreeMap<usize, Vec<Folder>>;
+
+/// Lists a command's puts under each prefix. It is not known yet which branch of a transaction
 /// will run, so the one with more puts counts.
-fn puts<T>(prefixes: &PrefixMap<T>, command: &Command) -> BTreeMap<usize, u64> {
+fn puts<T>(prefixes: &PrefixMap<T>, command: &Command) -> Puts {
     match command {
-        _ if prefixes.is_empty() => BTreeMap::new(),
-        Command::Put(put) => prefixes.of(&put.key).map(|index| (index, 1)).collect(),
+        _ if prefixes.is_empty() => Puts::new(),
+        Command::Put(put) => of_key(prefixes, &put.key),
         Command::Txn(txn) => of_txn(prefixes, txn),
         // A lease has no key, so only a limit on all keys covers it.
-        Command::LeaseGrant(_) => prefixes.of(&[]).map(|index| (index, 1)).collect(),
-        _ => BTreeMap::new(),
+        Command::LeaseGrant(_) => of_key(prefixes, &[]),
+        _ => Puts::new(),
     }
 }
 
-fn of_txn<T>(prefixes: &PrefixMap<T>, txn: &Txn) -> BTreeMap<usize, u64> {
+fn of_key<T>(prefixes: &PrefixMap<T>, key: &[u8]) -> Puts {
+    prefixes.of(key).map(|index| (index, vec![Folder::of(prefixes.at(index).0, key)])).collect()
+}
+
+fn of_txn<T>(prefixes: &PrefixMap<T>, txn: &Txn) -> Puts {
     let mut puts = of_branch(prefixes, &txn.success);
     for (index, other) in of_branch(prefixes, &txn.failure) {
-        let count = puts.entry(index).or_default();
-        *count = other.max(*count);
+        let folders = puts.entry(index).or_default();
+        if other.len() > folders.len() {
+            *folders = other;
+        }
     }
     puts
 }
 
-fn of_branch<T>(prefixes: &PrefixMap<T>, operations: &[Operation]) -> BTreeMap<usize, u64> {
-    let mut puts = BTreeMap::new();
-    let mut add = |(index, count): (usize, u64)| *puts.entry(index).or_default() += count;
+fn of_branch<T>(prefixes: &PrefixMap<T>, operations: &[Operation]) -> Puts {
+    let mut puts = Puts::new();
     for operation in operations {
-        match &operation.operation {
-            Some(operation::Operation::Put(put)) => {
-                prefixes.of(&put.key).for_each(|index| add((index, 1)))
-            }
-            Some(operation::Operation::Txn(nested)) => {
-                of_txn(prefixes, &nested.0).into_iter().for_each(&mut add)
-            }
-            _ => {}
+        let more = match &operation.operation {
+            Some(operation::Operation::Put(put)) => of_key(prefixes, &put.key),
+            Some(operation::Operation::Txn(nested)) => of_txn(prefixes, &nested.0),
+            _ => continue,
+        };
+        for (index, folders) in more {
+            puts.entry(index).or_default().extend(folders);
         }
     }
     puts
@@ -255,6 +292,8 @@ mod tests {
             failure: vec![put("/c/1"), put("/x")],
             ..Txn::default()
         };
-        assert_eq!(puts(&prefixes, &Command::Txn(txn)), BTreeMap::from([(0, 3), (1, 2), (2, 1)]));
+        let puts = puts(&prefixes, &Command::Txn(txn));
+        let counts: Vec<_> = puts.iter().map(|(index, folders)| (*index, folders.len())).collect();
+        assert_eq!(counts, [(0, 3), (1, 2), (2, 1)]);
     }
 }

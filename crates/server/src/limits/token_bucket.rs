@@ -9,7 +9,7 @@ const SECOND: Duration = Duration::from_secs(1);
 /// admitted, and take whatever tokens there are.
 #[derive(Debug)]
 pub struct TokenBucket {
-    /// Negative after a large transaction.
+    /// Negative after a large transaction, or a write on credit.
     tokens: f64,
     at: Instant,
     /// Writes in the second that started at `began`, and in the previous second.
@@ -25,9 +25,10 @@ impl TokenBucket {
     }
 
     /// Takes tokens for `count` puts. Returns whether they are admitted at a rate of `per_second`.
-    pub fn take(&mut self, per_second: u64, count: u64, now: Instant) -> bool {
+    /// The bucket may go into debt by `credit` tokens.
+    pub fn take(&mut self, per_second: u64, count: u64, credit: f64, now: Instant) -> bool {
         self.refill(per_second, now);
-        let is_admitted = per_second > 0 && self.tokens >= count.min(per_second) as f64;
+        let is_admitted = per_second > 0 && self.tokens + credit >= count.min(per_second) as f64;
         if is_admitted {
             self.tokens -= count as f64;
             self.now += count;
@@ -79,8 +80,8 @@ mod tests {
         let begin = Instant::now();
         let mut bucket = TokenBucket::new(begin);
         (0..250).for_each(|_| bucket.charge_delete(100, begin));
-        assert!(!bucket.take(100, 1, begin), "they took all");
-        assert!(bucket.take(100, 1, begin + Duration::from_millis(20)));
+        assert!(!bucket.take(100, 1, 0.0, begin), "they took all");
+        assert!(bucket.take(100, 1, 0.0, begin + Duration::from_millis(20)));
         assert_eq!(bucket.last_second(begin + SECOND), 251);
     }
 
@@ -90,7 +91,7 @@ mod tests {
         let mut bucket = TokenBucket::new(begin);
         let mut passed = |from: u64, to: u64| {
             (from..to)
-                .filter(|millis| bucket.take(200, 1, begin + Duration::from_millis(*millis)))
+                .filter(|millis| bucket.take(200, 1, 0.0, begin + Duration::from_millis(*millis)))
                 .count()
         };
         // The bucket starts full. Rounding may cost one write.
@@ -104,13 +105,13 @@ mod tests {
         let begin = Instant::now();
         let at = |millis| begin + Duration::from_millis(millis);
         let mut bucket = TokenBucket::new(begin);
-        assert!(bucket.take(100, 300, at(0)));
-        assert!(!bucket.take(100, 1, at(1900)) && bucket.take(100, 1, at(2100)));
-        assert!(!bucket.take(100, 300, at(2500)), "it waits until the bucket is full");
-        assert!(bucket.take(100, 300, at(4000)), "the bucket is full");
+        assert!(bucket.take(100, 300, 0.0, at(0)));
+        assert!(!bucket.take(100, 1, 0.0, at(1900)) && bucket.take(100, 1, 0.0, at(2100)));
+        assert!(!bucket.take(100, 300, 0.0, at(2500)), "it waits until the bucket is full");
+        assert!(bucket.take(100, 300, 0.0, at(4000)), "the bucket is full");
         bucket.refund(300);
-        assert!(bucket.take(100, 100, at(4000)));
+        assert!(bucket.take(100, 100, 0.0, at(4000)));
         assert_eq!((bucket.last_second(at(5000)), bucket.last_second(at(9000))), (100, 0));
-        assert!(!bucket.take(0, 1, at(9000)), "a limit of 0 admits no puts");
+        assert!(!bucket.take(0, 1, 0.0, at(9000)), "a limit of 0 admits no puts");
     }
 }

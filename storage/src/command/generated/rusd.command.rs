@@ -218,7 +218,7 @@ pub mod compare {
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Operation {
-    #[prost(oneof = "operation::Operation", tags = "1, 2, 3, 4")]
+    #[prost(oneof = "operation::Operation", tags = "1, 2, 3, 4, 5")]
     pub operation: ::core::option::Option<operation::Operation>,
 }
 /// Nested message and enum types in `Operation`.
@@ -233,6 +233,10 @@ pub mod operation {
         DeleteRange(super::DeleteRange),
         #[prost(message, tag = "4")]
         Txn(crate::command::Nested<crate::command::Txn>),
+        /// Exempts the entry from size limits. It is the last operation of its branch, and has no
+        /// response. As an operation it stops an older release, which would ignore a new field.
+        #[prost(bool, tag = "5")]
+        Overdraft(bool),
     }
 }
 #[derive(Clone, PartialEq, ::prost::Message)]

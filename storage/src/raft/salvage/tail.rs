@@ -111,7 +111,7 @@ impl Judgement {
                 Some(Operation::Put(put)) => self.doubt_put(&put.key),
                 Some(Operation::DeleteRange(delete)) => self.doubt(&delete.key, &delete.range_end),
                 Some(Operation::Txn(nested)) => self.doubt_txn(&nested.0),
-                Some(Operation::Range(_)) | None => {}
+                Some(Operation::Range(_) | Operation::Overdraft(_)) | None => {}
             }
         }
     }
