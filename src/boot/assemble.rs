@@ -270,6 +270,9 @@ async fn open(
     if config.wal_dir.is_some() {
         raft::run_blocking(|| TakeOver::new(config).finish_wal_dir(&stored));
     }
+    if config.drop_in {
+        raft::run_blocking(|| rusd_migration::kept::move_into_member(&config.data_dir));
+    }
     if config.force_new_cluster {
         force_new_cluster::force(config, dialer, &stored, &mut opened).await?;
     }

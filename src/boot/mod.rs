@@ -47,7 +47,7 @@ use rusd_frontend::grpc::Api;
 use rusd_frontend::http::serve::ConnKind;
 pub use rusd_frontend::{PortError, Ports, TlsSetup, TlsSetupError, notify};
 use rusd_identity::bootstrap::{self, BootstrapError};
-use rusd_identity::{fenced, ignored_flags};
+use rusd_identity::{drop_in, fenced, ignored_flags};
 use rusd_logging::spans::Spans;
 use rusd_migration::takeover::{PreparedTakeover, TakeOver, TakeOverError};
 use rusd_network::membership::FencingReason;
@@ -278,7 +278,8 @@ async fn run_member(
     let metrics = waiting(metrics, ConnKind::Other)?;
     let ports = (waiting(client, ConnKind::Client)?, waiting(client_http, ConnKind::Client)?);
     let begin = async {
-        if let Some(ready) = ready {
+        if let Some(mut ready) = ready {
+            ready.database_note = drop_in::note_of(&config);
             return Ok(InitialState {
                 stored: ready.stored.clone(),
                 store: StoreSource::TakenOver(Box::new(ready)),
@@ -401,7 +402,8 @@ async fn take_over(
     let place = TakeOver::new(config);
     let prepared =
         tokio::task::spawn_blocking(move || place.prepare()).await.map_err(panicked)??;
-    let Some(prepared) = prepared else { return Ok(()) };
+    let Some(mut prepared) = prepared else { return Ok(()) };
+    prepared.database_note = drop_in::note_of(config);
     if !config.force_new_cluster {
         takeover_quorum::wait(&prepared.stored, &prepared.voters, dialer, peer, progress).await?;
     }

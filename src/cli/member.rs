@@ -117,6 +117,12 @@ fn serve(flags: &Flags, is_orchestrated: bool) -> ExitCode {
                         "do not reuse discovery token; generate a new one to bootstrap a cluster"
                     );
                 }
+                // Some start scripts delete the data dir after a line with the level `fatal`.
+                BootError::TakeOver(_)
+                | BootError::Preflight(_)
+                | BootError::Bootstrap(BootstrapError::BesideKeptData(_)) => {
+                    tracing::error!(%error, "the member exits, and leaves etcd's data as it is")
+                }
                 BootError::Secure(ref secure) => {
                     tracing::error!(fatal = true, %error, "{}", secure.headline())
                 }

@@ -240,6 +240,14 @@ fn reject_config(message: &str, advice: Option<&str>) -> ExitCode {
     ExitCode::from(EXIT_FAILURE)
 }
 
+/// The text of `member/snap/db` for commands that take no flags of a member. The next start
+/// corrects the place of the snapshots in it.
+fn database_note() -> Option<String> {
+    let value = std::env::var(rusd_config::flags::environment_name("rusd-drop-in")).ok()?;
+    let is_drop_in = rusd_gocompat::parse_bool(&value).unwrap_or(false);
+    is_drop_in.then(|| rusd_identity::drop_in::note(None))
+}
+
 #[test]
 fn flags_may_come_before_start() {
     let sorted =

@@ -254,6 +254,7 @@ fn restore(matches: &ArgMatches, config: &Config, flags: &Flags) -> Result<Strin
         replaced,
     };
     let place = TakeOver::new(config);
+    let note = rusd_identity::drop_in::note_of(config);
     let choice = MemberChoice {
         is_given: matches.get_flag("other-members") || matches.contains_id("members"),
         is_forced: config.force_new_cluster,
@@ -261,13 +262,16 @@ fn restore(matches: &ArgMatches, config: &Config, flags: &Flags) -> Result<Strin
         local,
     };
     let (restored, aside) = match &chosen {
-        None => restore.in_place(&place, &choice, None)?,
+        None => restore.in_place_with_note(&place, &choice, None, note.as_deref())?,
         Some(chosen) => {
             let data_dir = absolute(&config.data_dir);
             let scratch = data_dir.ancestors().find(|above| above.is_dir());
             let (state, done) = (chosen.recover(scratch.unwrap_or(&data_dir))?, AtomicU64::new(0));
             let imported = |bytes: u64| _ = done.fetch_add(bytes, Relaxed);
-            let import = || restore.in_place(&place, &choice, Some((&state, &imported)));
+            let import = || {
+                let note = note.as_deref();
+                restore.in_place_with_note(&place, &choice, Some((&state, &imported)), note)
+            };
             with_progress("Restoring", state.bytes(), &|| done.load(Relaxed), import)?
         }
     };

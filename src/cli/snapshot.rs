@@ -216,7 +216,7 @@ fn run_restore(file: &Path, matches: &ArgMatches) -> ExitCode {
         replaced: rusd_backup::high_water::HighWater::default(),
     };
     tracing::info!(path = %restore.snapshot.display(), data_dir = %restore.data_dir.display(), "restoring snapshot");
-    match restore.run() {
+    match restore.run_with_note(super::database_note().as_deref()) {
         Ok(revision) => {
             tracing::info!(path = %restore.snapshot.display(), data_dir = %restore.data_dir.display(), revision, "restored snapshot");
             ExitCode::SUCCESS

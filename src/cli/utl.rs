@@ -61,11 +61,15 @@ impl DataFiles for LocalFiles {
             return Err(format!("wal-dir {path:?} exists"));
         }
         tracing::info!(path = %request.file.display(), data_dir = %request.data_dir.display(), "restoring snapshot");
-        let revision = restore.run().map_err(|error| match error {
-            // Scripts match etcd's message. `rusd snapshot restore` gives more detail.
-            RestoreError::NoDigest(_) => "snapshot missing hash but --skip-hash-check=false".into(),
-            error => text(error),
-        })?;
+        let revision = restore.run_with_note(super::database_note().as_deref()).map_err(
+            |error| match error {
+                // Scripts match etcd's message. `rusd snapshot restore` gives more detail.
+                RestoreError::NoDigest(_) => {
+                    "snapshot missing hash but --skip-hash-check=false".into()
+                }
+                error => text(error),
+            },
+        )?;
         tracing::info!(path = %request.file.display(), data_dir = %request.data_dir.display(), revision, "restored snapshot");
         Ok(())
     }

@@ -37,6 +37,11 @@ pub enum BackupDirError {
     Io { action: &'static str, path: PathBuf, error: io::Error },
     #[error("{} has {free} bytes free, and a backup needs {needed}{}", path.display(), if *.shared { ", because the data dir is on the same disk and must not run out of space" } else { "" })]
     DiskFull { path: PathBuf, free: u64, needed: u64, shared: bool },
+    #[error(
+        "a snapshot takes {needed} bytes, and those on the data volume may take {max}. Enlarge the \
+         volume, or set --rusd-backup-dir"
+    )]
+    TooLarge { needed: u64, max: u64 },
     #[error(transparent)]
     Export(#[from] ExportError),
     #[error("backup verification failed: {0}")]
@@ -140,6 +145,20 @@ impl BackupDir {
         time: DateTime<Utc>,
         runtime: &Handle,
     ) -> Result<BackupFile, BackupDirError> {
+        self.add_within(u64::MAX, moment, time, runtime)
+    }
+
+    /// Like [`Self::add`], and also removes old snapshots until all together fit into `max_bytes`.
+    ///
+    /// # Errors
+    /// Likewise. A snapshot that does not fit by itself is not written.
+    pub fn add_within(
+        &self,
+        max_bytes: u64,
+        moment: PinnedState,
+        time: DateTime<Utc>,
+        runtime: &Handle,
+    ) -> Result<BackupFile, BackupDirError> {
         let make =
             |error| BackupDirError::Io { action: "make", path: self.directory.clone(), error };
         fs::create_dir_all(&self.directory).map_err(make)?;
@@ -149,7 +168,7 @@ impl BackupDir {
             (self.directory.join(&name), self.directory.join(format!("{}partial", self.prefix())));
         // Remove any leftover of an earlier attempt.
         let _ = fs::remove_file(&partial);
-        let written = self.write(&partial, moment, runtime).and_then(|bytes| {
+        let written = self.write(&partial, max_bytes, moment, runtime).and_then(|bytes| {
             fs::rename(&partial, &path)
                 .and_then(|()| sync_directory(&self.directory))
                 .map_err(failed("rename", &partial))?;
@@ -157,7 +176,7 @@ impl BackupDir {
         });
         if written.is_err() {
             let _ = fs::remove_file(&partial);
-        } else if let Err(error) = self.remove_old(revision) {
+        } else if let Err(error) = self.remove_old(revision, max_bytes) {
             // The new backup is valid regardless.
             tracing::warn!(%error, "failed to remove old backups");
         }
@@ -167,11 +186,15 @@ impl BackupDir {
     fn write(
         &self,
         partial: &Path,
+        max_bytes: u64,
         moment: PinnedState,
         runtime: &Handle,
     ) -> Result<u64, BackupDirError> {
         let revision = moment.revision();
         let export = Export::measure(moment, &|| true)?;
+        if export.bytes() > max_bytes {
+            return Err(BackupDirError::TooLarge { needed: export.bytes(), max: max_bytes });
+        }
         self.check_free_space(export.bytes())?;
         let file = rusd_sys::private_file()
             .truncate(true)
@@ -212,10 +235,15 @@ impl BackupDir {
 
     /// Removes the oldest snapshots, but none with a higher revision than the newest: an operator
     /// who lost all members and bootstrapped again under the same names still needs those.
-    fn remove_old(&self, revision: i64) -> Result<(), BackupDirError> {
+    fn remove_old(&self, revision: i64, max_bytes: u64) -> Result<(), BackupDirError> {
         let mut all = self.all()?;
         all.retain(|backup| backup.revision <= revision);
-        let too_many = all.len().saturating_sub(self.keep.max(1));
+        let mut total = 0;
+        let fitting = all.iter().rev().take_while(|backup| {
+            total += backup.bytes;
+            total <= max_bytes
+        });
+        let too_many = all.len().saturating_sub(self.keep.min(fitting.count()).max(1));
         all[..too_many].iter().try_for_each(|backup| {
             fs::remove_file(&backup.path).map_err(failed("remove", &backup.path))
         })

@@ -40,6 +40,20 @@ impl Restore {
         choice: &MemberChoice,
         recovered: Option<RecoveredSource<'_>>,
     ) -> Result<(Restored, Option<PathBuf>), RestoreError> {
+        self.in_place_with_note(takeover, choice, recovered, None)
+    }
+
+    /// Like [`Self::in_place`]. `note` is the text of `member/snap/db`, with `--rusd-drop-in`.
+    ///
+    /// # Errors
+    /// The same.
+    pub fn in_place_with_note(
+        &self,
+        takeover: &TakeOver,
+        choice: &MemberChoice,
+        recovered: Option<RecoveredSource<'_>>,
+        note: Option<&str>,
+    ) -> Result<(Restored, Option<PathBuf>), RestoreError> {
         let (member, new) = (self.data_dir.join("member"), self.data_dir.join("member.new"));
         if takeover.holds_etcd() {
             return Err(RestoreError::Etcd(member));
@@ -63,6 +77,7 @@ impl Restore {
                     (if existed { &new } else { &self.data_dir }, owner),
                     choice,
                     recovered,
+                    note,
                 );
                 // If the old data was already moved, the backup is all that a start would find:
                 // keep it.
@@ -88,6 +103,7 @@ impl Restore {
         created: (&Path, (u32, u32)),
         choice: &MemberChoice,
         recovered: Option<RecoveredSource<'_>>,
+        note: Option<&str>,
     ) -> Result<(Restored, Option<PathBuf>), RestoreError> {
         // Held to the end, so that no member starts on the data being replaced.
         let lock_existing = || if member.is_dir() { lock(member).map(Some) } else { Ok(None) };
@@ -104,7 +120,7 @@ impl Restore {
         )?;
         // Discard the leftovers of an interrupted restore.
         discard(new)?;
-        let restored = self.fill(new, &source, &stored)?;
+        let restored = self.fill(new, &source, &stored, note)?;
         chown_recursive(created.0, created.1)?;
         // A member without data may have started meanwhile and created its directory.
         let _newcomer = if locked.is_none() { lock_existing()? } else { None };

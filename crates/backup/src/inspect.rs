@@ -100,18 +100,19 @@ pub(super) fn locate(path: &Path) -> Result<DataSource, InspectError> {
     }
     // After a live takeover the data may stay in `member.new` until the next start.
     let members = [path.join("member"), path.join("member.new"), path.to_owned()];
-    if let Some(member) = members.iter().find(|member| member.join("snap/db").exists()) {
+    if let Some(member) = members.iter().find(|member| identity::holds_etcd(member)) {
         return Ok(DataSource::Etcd(member.clone()));
     }
     let member = members.into_iter().find(|member| identity::exists(member));
     member.map(DataSource::Rusd).ok_or_else(|| InspectError::Neither(path.into()))
 }
 
-/// Recipes for etcd name a member's data as `member/snap/db`. rusd has no such file, so that path
-/// stands for the member directory, which this returns.
+/// Recipes for etcd name a member's data as `member/snap/db`. rusd has no database there, so that
+/// path stands for the member directory, which this returns.
 pub(super) fn rusd_member_of(path: &Path) -> Option<&Path> {
     let member = path.parent()?.parent()?;
-    (path.ends_with("snap/db") && !path.exists() && identity::exists(member)).then_some(member)
+    let is_rusd = identity::exists(member) && !identity::holds_etcd(member);
+    (path.ends_with("snap/db") && is_rusd).then_some(member)
 }
 
 /// Exports a stopped member's store to a database in `scratch`, which is unlinked once it is open.

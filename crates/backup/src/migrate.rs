@@ -58,7 +58,7 @@ pub fn run(
 ) -> Result<(), MigrateError> {
     let member = data_dir.join("member");
     let path = member.join("snap/db");
-    if identity::exists(&member) && !path.exists() {
+    if identity::exists(&member) && !identity::holds_etcd(&member) {
         return Err(MigrateError::OfRusd);
     }
     let database = lock(&path, lock_timeout)?;

@@ -150,6 +150,11 @@ fn go_list(bytes: &[u8]) -> String {
 impl Restore {
     /// Restores, cleaning up on failure. Returns the revision at which the cluster continues.
     pub fn run(&self) -> Result<i64, RestoreError> {
+        self.run_with_note(None)
+    }
+
+    /// Like [`Self::run`]. `note` is the text of `member/snap/db`, with `--rusd-drop-in`.
+    pub fn run_with_note(&self, note: Option<&str>) -> Result<i64, RestoreError> {
         self.flags().verify()?;
         let has_entries =
             std::fs::read_dir(&self.data_dir).map(|mut entries| entries.next().is_some());
@@ -162,7 +167,7 @@ impl Restore {
         let stored = StoredIdentity::of_new_cluster(&self.name, &self.cluster, &self.token)
             .ok_or_else(|| BootstrapError::NoLocalName(self.name.clone()))?;
         let source = self.read(None)?;
-        let restored = self.fill(&self.data_dir.join("member"), &source, &stored);
+        let restored = self.fill(&self.data_dir.join("member"), &source, &stored, note);
         if restored.is_err() {
             clear(&self.data_dir, existed);
         }
@@ -220,6 +225,7 @@ impl Restore {
         member: &Path,
         source: &Source<'_>,
         stored: &StoredIdentity,
+        note: Option<&str>,
     ) -> Result<Restored, RestoreError> {
         let contents = source.contents()?;
         // The new cluster starts as if its log had one entry per member.
@@ -272,6 +278,7 @@ impl Restore {
         })?;
         // The identity is written last: without it rusd does not start on a partial state.
         identity::save(member, stored)?;
+        identity::drop_in::set_note(member, note)?;
         Ok(restored)
     }
 

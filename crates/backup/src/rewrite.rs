@@ -51,7 +51,7 @@ pub enum RewriteError {
 pub fn defragment(data_dir: &Path, lock_timeout: LockTimeout) -> Result<(), RewriteError> {
     let member = data_dir.join("member");
     let path = member.join("snap/db");
-    if identity::exists(&member) && !path.exists() {
+    if identity::exists(&member) && !identity::holds_etcd(&member) {
         let options = raft::Options { defragment_from_bytes: Some(1), ..import::options() };
         let opened = when_unlocked(&member, lock_timeout, || {
             raft::open(&member, options.clone(), Arc::new(NullSink))

@@ -2,7 +2,7 @@
 
 use super::store_url::{StoreAccess, StoreUrl};
 use super::{ConfigError, Flags};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 /// Backup file names have a resolution of one second.
@@ -13,6 +13,12 @@ const DEFAULT_INTERVAL: Duration = Duration::from_secs(60 * 60);
 
 /// The same for bases and verifications of continuous backup.
 const DEFAULT_CONTINUOUS_INTERVAL: Duration = Duration::from_secs(24 * 60 * 60);
+
+/// Where `--rusd-drop-in` keeps snapshots, within the data dir. They are inside `member`, because
+/// restore jobs delete that and then need an empty volume.
+pub const DROP_IN_BACKUPS: &str = "member/backups";
+/// How many it keeps by default.
+const DROP_IN_KEEP: usize = 3;
 
 /// The flags that only `--rusd-backup-to` gives a meaning.
 const UPLOAD_FLAGS: [&str; 5] = [
@@ -86,22 +92,28 @@ impl ContinuousConfig {
 }
 
 impl BackupConfig {
-    pub(super) fn new(flags: &Flags) -> Result<Self, ConfigError> {
+    pub(super) fn new(flags: &Flags, data_dir: &Path) -> Result<Self, ConfigError> {
         let directory = flags.text("rusd-backup-dir");
         if StoreUrl::is_url(directory) {
             return Err(ConfigError::BackupUrl);
         }
+        let is_implicit = directory.is_empty() && flags.boolean("rusd-drop-in");
+        let is_default = |flag| is_implicit && !flags.is_set(flag);
         Ok(Self {
-            directory: (!directory.is_empty()).then(|| directory.into()),
+            directory: match directory {
+                "" => is_implicit.then(|| data_dir.join(DROP_IN_BACKUPS)),
+                given => Some(given.into()),
+            },
             interval: match flags.duration("rusd-backup-interval") {
                 Duration::ZERO => DEFAULT_INTERVAL,
                 interval => interval.max(MIN_INTERVAL),
             },
             keep: match flags.uint("rusd-backup-keep") {
+                _ if is_default("rusd-backup-keep") => DROP_IN_KEEP,
                 0 => usize::MAX,
                 keep => usize::try_from(keep).unwrap_or(usize::MAX),
             },
-            only_leader: flags.text("rusd-backup-by") == "leader",
+            only_leader: flags.text("rusd-backup-by") == "leader" && !is_default("rusd-backup-by"),
             continuous: ContinuousConfig::new(flags)?,
         })
     }

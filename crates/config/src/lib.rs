@@ -41,7 +41,7 @@ pub mod value;
 mod yaml;
 
 pub use audit::AuditConfig;
-pub use backups::{BackupConfig, ContinuousConfig};
+pub use backups::{BackupConfig, ContinuousConfig, DROP_IN_BACKUPS};
 pub use discovery::{Discovery, Domain, Registry};
 pub use error::{ConfigError, Diagnostic, ParseError};
 pub use flag_values::{Flags, Notice};
@@ -219,6 +219,8 @@ pub struct Config {
     pub canary: bool,
     /// `--rusd-take-over`: whether to wait for an etcd running on the data directory to exit.
     pub take_over: bool,
+    /// `--rusd-drop-in`: whether to suit scripts and probes that were written for etcd.
+    pub drop_in: bool,
     /// `--rusd-take-over-user`: name and password.
     pub take_over_user: Option<Login>,
     /// The memory for which queues and caches are sized; by default the limit of the process.
@@ -284,7 +286,7 @@ impl Config {
         addresses.check_ports()?;
         Ok(Self {
             security,
-            data_dir: data_dir.into(),
+            data_dir: PathBuf::from(&data_dir),
             listen_peer_urls: only_urls(&addresses.listen_peer),
             listen_client_urls: only_urls(&addresses.listen_client),
             advertise_peer_urls: urls::texts(&addresses.advertise_peer),
@@ -379,10 +381,11 @@ impl Config {
                 DEFAULT_TOKEN_TTL_SECS,
             )),
             bcrypt_cost: flags.uint("bcrypt-cost"),
-            backups: BackupConfig::new(flags)?,
+            backups: BackupConfig::new(flags, Path::new(&data_dir))?,
             local_backup_bytes: Some(flags.uint("rusd-backup-local-bytes")).filter(|it| *it > 0),
             canary: canary(flags)?,
             take_over: flags.boolean("rusd-take-over"),
+            drop_in: flags.boolean("rusd-drop-in"),
             take_over_user: flags
                 .text("rusd-take-over-user")
                 .split_once(':')
@@ -406,6 +409,11 @@ impl Config {
     pub fn lease_ttl_min_secs(&self) -> i64 {
         let election = self.election_timeout.as_millis() as i64;
         (3 * election).div_euclid(2).saturating_add(999) / 1000
+    }
+
+    /// Whether scheduled backups go where `--rusd-drop-in` puts them, on the store's volume.
+    pub fn has_implicit_backups(&self) -> bool {
+        self.drop_in && self.backups.directory == Some(self.data_dir.join(DROP_IN_BACKUPS))
     }
 }
 

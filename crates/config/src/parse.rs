@@ -39,7 +39,15 @@ impl Flags {
             .filter(|path| !path.is_empty())
             .or_else(|| variable.map(|(_, path)| path.as_str()));
         match path {
-            Some(path) => flags = file::read(Path::new(path))?,
+            Some(path) => {
+                flags = file::read(Path::new(path))?;
+                // A file replaces all variables but this one, which an image sets for its scripts.
+                let name = flags::environment_name("rusd-drop-in");
+                if !flags.is_set("rusd-drop-in") {
+                    let own = environment.iter().filter(|(given, _)| *given == name);
+                    read_environment(&mut flags, &own.cloned().collect::<Vec<_>>())?;
+                }
+            }
             None => {
                 read_environment(&mut flags, environment)?;
                 for name in ["raft-read-timeout", "raft-write-timeout"] {

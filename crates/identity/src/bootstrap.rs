@@ -8,6 +8,7 @@
 //! | empty | new | was a member with our URLs added? | identity from that cluster |
 //! | empty | existing | for the member list | identity of the member with our URLs |
 //! | holds an etcd database | | no | it was taken over before this (`migration::takeover`) |
+//! | has only `member.etcd` | new | was a member with our URLs added? | reject unless so |
 //! | holds only an etcd WAL | | no | reject, change nothing |
 //!
 //! With the state `new` all peers are queried. The flags may also name a discovery service that
@@ -15,7 +16,8 @@
 //! identity and data.
 
 use super::directory::{
-    check_data_dir, clear_forced, recall_kept_data, reject_etcd_data, warn_if_permissive,
+    check_data_dir, clear_forced, recall_kept_data, reject_etcd_data, reject_kept_etcd_data,
+    update_note, warn_if_permissive,
 };
 pub use super::directory::{
     clear_rolled_back, has_joined, is_removed, is_rolled_back, mark_forced, mark_joined,
@@ -70,6 +72,7 @@ pub async fn identify(config: &Config, dialer: &Dialer) -> Result<StoredIdentity
             return Err(BootstrapError::SplitBrain(stored.member_id));
         }
         reject_other_member(config, &directory, &stored)?;
+        update_note(config);
         warn_if_permissive(&config.data_dir);
         if matches!(config.discovery, Discovery::Registry(_)) {
             tracing::warn!(dir = %directory.display(), "discovery token is ignored since cluster already initialized; valid logs are \
@@ -96,6 +99,7 @@ pub async fn identify(config: &Config, dialer: &Dialer) -> Result<StoredIdentity
         _ => identify_empty(config, dialer).await?,
     };
     identity::create(&directory, &stored)?;
+    update_note(config);
     warn_if_permissive(&config.data_dir);
     Ok(stored)
 }
@@ -220,6 +224,7 @@ async fn new_cluster(config: &Config, dialer: &Dialer) -> Result<StoredIdentity,
     {
         return Ok(joining);
     }
+    reject_kept_etcd_data(config)?;
     stored.peers_were_asked = true;
     Ok(stored)
 }

@@ -1,8 +1,8 @@
 //! Data dir checks, and the marker files that keep a member from starting.
 
-use super::StoredIdentity;
 use super::errors::{BootstrapError, rolled_back};
 use super::etcd_markers::{self, WAL_MARKER};
+use super::{StoredIdentity, drop_in};
 use rusd_config::Config;
 use rusd_storage::engine::{sync_directory, write_synced};
 use rusd_storage::markers;
@@ -160,6 +160,27 @@ pub(super) fn reject_etcd_data(config: &Config) -> Result<(), BootstrapError> {
         return Err(BootstrapError::EtcdDatabaseMissing(found));
     }
     Ok(())
+}
+
+/// Refuses to bootstrap a cluster beside etcd's data from a takeover. Someone has then deleted
+/// `member`, most likely for a restore that has failed, and clients would see an empty store.
+pub(super) fn reject_kept_etcd_data(config: &Config) -> Result<(), BootstrapError> {
+    let entries = std::fs::read_dir(&config.data_dir).into_iter().flatten().flatten();
+    let mut kept = entries.filter(|entry| {
+        entry.file_name().as_encoded_bytes().starts_with(b"member.etcd")
+            && super::holds_etcd(&entry.path())
+    });
+    kept.next().map_or(Ok(()), |entry| Err(BootstrapError::BesideKeptData(entry.path())))
+}
+
+/// Makes `member/snap/db` agree with `--rusd-drop-in`. The member can run without that, so a full
+/// disk doesn't prevent its start.
+pub(super) fn update_note(config: &Config) {
+    if let Err(error) = drop_in::set_note(&member_dir(config), drop_in::note_of(config).as_deref())
+    {
+        tracing::warn!(%error, "cannot update member/snap/db; start scripts that look for it may misjudge this data \
+             directory");
+    }
 }
 
 /// Rejects a directory that is unusable or belonged to an etcd v2 proxy. Adds missing etcd markers

@@ -27,6 +27,13 @@ pub enum BootstrapError {
          move this WAL aside for a new member", .0.display()
     )]
     EtcdDatabaseMissing(PathBuf),
+    #[error(
+        "this member has lost its directory `member`, and does not bootstrap an empty cluster \
+         beside {}, which holds etcd's data from before a migration. That data is stale. Move it \
+         off the volume, and then restore a snapshot, or start again for an empty cluster",
+        .0.display()
+    )]
+    BesideKeptData(PathBuf),
     #[error("invalid datadir {}; a v2 proxy directory exists", .0.display())]
     Proxy(PathBuf),
     #[error("{0}")]

@@ -6,9 +6,8 @@
 //! | `snap`, a file | etcd needs a directory there, so it exits instead of serving an empty store |
 //! | `wal/rusd.wal` | start scripts and k3s delete a member without a WAL, or restore over it |
 //!
-//! There is no `snap/db`: every release treats a directory with that file as etcd's, and tools
-//! would copy it as a backup. Neither etcd nor rusd mistakes `rusd.wal` for a segment of etcd's
-//! WAL, whose names are numbers.
+//! By default there is no `snap/db`, because tools would copy it as a backup: see `drop_in.rs`.
+//! Neither etcd nor rusd mistakes `rusd.wal` for a segment of etcd's WAL, whose names are numbers.
 
 use super::{IdentityError, block_etcd, make_directory, sync_dir};
 use rusd_storage::engine::write_synced;

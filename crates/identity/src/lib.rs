@@ -10,6 +10,7 @@ pub mod bootstrap;
 pub mod canary;
 mod directory;
 pub mod discovery;
+pub mod drop_in;
 mod errors;
 mod etcd_markers;
 pub mod fenced;
@@ -226,6 +227,14 @@ fn random_id() -> u64 {
 /// Whether a directory has an identity file, and so holds a complete member.
 pub fn exists(member_dir: &Path) -> bool {
     member_dir.join(FILE).exists()
+}
+
+/// Whether a member directory holds etcd's database, and not just the note of [`drop_in`].
+pub fn holds_etcd(member_dir: &Path) -> bool {
+    /// bbolt's two meta pages. A note is far smaller.
+    const MIN_DATABASE_BYTES: u64 = 8 << 10;
+    fs::metadata(member_dir.join("snap/db"))
+        .is_ok_and(|file| file.len() >= MIN_DATABASE_BYTES || !exists(member_dir))
 }
 
 /// Reads the file; `None` if there is none.

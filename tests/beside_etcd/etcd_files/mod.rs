@@ -9,6 +9,7 @@
 //! | `tail` | the entries of its log that a takeover translates |
 //! | `rolling` | three members are replaced one at a time, as under kubeadm, and rolled back |
 //! | `markers` | what start scripts and a real etcd find in a rusd data dir |
+//! | `platforms` | the habits of platforms that run etcd, on etcd and on rusd with `--rusd-drop-in` |
 //! | `load` | clients that write, watch and keep leases alive while servers are replaced |
 //! | `live` | live migration from etcd to rusd under that load |
 //! | `preflight` | the checks before etcd is stopped, and their dry run |
@@ -29,6 +30,7 @@ mod keys;
 mod live;
 pub mod load;
 mod markers;
+mod platforms;
 mod preflight;
 mod rolling;
 mod round;

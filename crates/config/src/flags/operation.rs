@@ -417,6 +417,14 @@ pub const RUSD_ONLY: &[Flag] = &[
          authentication enabled. Prefer the variable, which the process list does not show.",
     ),
     flag(
+        "rusd-drop-in",
+        Bool,
+        "false",
+        Implemented,
+        "Suit scripts and probes that were written for etcd: keep a file member/snap/db and a few \
+         snapshots, keep old data inside member, and report ready during a rolling migration.",
+    ),
+    flag(
         "rusd-audit-log",
         File,
         "",

@@ -209,6 +209,8 @@ pub struct PreparedTakeover {
     pub voters: Vec<u64>,
     /// The database's newest revision. Log entries may follow.
     pub revision: i64,
+    /// The text of `member/snap/db`, with `--rusd-drop-in`.
+    pub database_note: Option<String>,
     import: Import,
     end: ImportEnd,
     entries: tail::Entries,
@@ -241,7 +243,7 @@ impl TakeOver {
 
     /// Whether the data dir belongs to etcd.
     pub fn holds_etcd(&self) -> bool {
-        database(&self.member()).exists()
+        identity::holds_etcd(&self.member())
     }
 
     /// Opens and locks etcd's database.
@@ -431,6 +433,7 @@ impl TakeOver {
             stored,
             voters,
             revision,
+            database_note: None,
             import,
             end,
             entries,
@@ -446,11 +449,13 @@ impl PreparedTakeover {
     /// # Errors
     /// The disk fails. The next start then retries, or continues if the staged data is complete.
     pub fn open(self, sink: Arc<dyn ResultSink>) -> Result<OpenedStore, TakeOverError> {
-        let Self { stored, revision, import, end, entries, takeover, _lock, .. } = self;
+        let Self { stored, revision, database_note, import, end, entries, takeover, _lock, .. } =
+            self;
         let entries = entries.into_iter().map(|(at, payload)| Ok((import::position(at), payload)));
         let opened = import.finish_with_payloads::<StorageError>(end, entries, sink)?;
         identity::bootstrap::record_wal_dir(&takeover.staging_dir(), takeover.wal_dir.as_deref());
         identity::save(&takeover.staging_dir(), &stored)?;
+        identity::drop_in::set_note(&takeover.staging_dir(), database_note.as_deref())?;
         let (member, aside) = (takeover.member(), free_name(&takeover.data_dir));
         move_aside::move_aside(&member, &aside)?;
         takeover.rename_open_store(&opened)?;

@@ -92,7 +92,7 @@ impl DataDir {
     }
 
     pub fn holds_etcd(&self) -> bool {
-        self.member.join("snap/db").exists()
+        identity::holds_etcd(&self.member)
     }
 
     /// Fails in the middle of an exchange by three renames.

@@ -26,7 +26,9 @@ mod wal_dir;
 pub use directory::check_start;
 pub use error::{Obstacle, StartRefusal, ToEtcdError};
 
+pub(crate) use directory::free_name;
 use directory::{DataDir, Receipt};
+pub(crate) use layout::check_movable;
 use numbering::Numbering;
 use rusd_config::names::major_minor;
 use rusd_etcdfiles::wal::{HardState, Owner};

@@ -18,6 +18,12 @@ const RETRY_DELAY: Duration = Duration::from_secs(5 * 60);
 /// A backup that takes longer counts as failing: its disk may hang without an error.
 const STUCK_AFTER: Duration = Duration::from_secs(30 * 60);
 
+/// The snapshots that `--rusd-drop-in` keeps beside the store may take this fraction of its volume.
+const IMPLICIT_SHARE_DIVISOR: u64 = 5;
+/// They begin once the member has had a leader for this long. All members of a migration start
+/// together, and their clients should not wait for their snapshots.
+const IMPLICIT_DELAY: Duration = Duration::from_secs(3);
+
 /// Backup metrics of this member.
 #[derive(Debug, Default)]
 pub struct BackupMetrics {
@@ -67,6 +73,12 @@ pub async fn run(server: &Arc<Server>) {
         common: config.only_leader,
         keep: config.keep,
     });
+    if server.config.has_implicit_backups() {
+        while server.consensus.status().leader == 0 {
+            tokio::time::sleep(server.config.election_timeout).await;
+        }
+        tokio::time::sleep(IMPLICIT_DELAY).await;
+    }
     loop {
         if config.only_leader {
             server.consensus.wait_until_leader().await;
@@ -126,7 +138,8 @@ async fn back_up(
     }
     let moment = server.consensus.pinned_state().await?;
     let (backup_dir, runtime) = (backup_dir.clone(), tokio::runtime::Handle::current());
-    tokio::task::spawn_blocking(move || Ok(backup_dir.add(moment, Utc::now(), &runtime)?))
-        .await
-        .map_err(|_| BackupError::Gone)?
+    let volume = server.engine.space().filter(|_| server.config.has_implicit_backups());
+    let max_bytes = volume.map_or(u64::MAX, |space| space.total / IMPLICIT_SHARE_DIVISOR);
+    let add = move || Ok(backup_dir.add_within(max_bytes, moment, Utc::now(), &runtime)?);
+    tokio::task::spawn_blocking(add).await.map_err(|_| BackupError::Gone)?
 }

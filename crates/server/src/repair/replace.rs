@@ -87,6 +87,9 @@ impl StartupRepair<'_> {
         let aside = self.config.data_dir.join(DAMAGED_DIR);
         remove_if_present(&successor)?;
         rusd_identity::create(&successor, &stored).map_err(|error| failed(&successor, error))?;
+        let note = rusd_identity::drop_in::note_of(self.config);
+        rusd_identity::drop_in::set_note(&successor, note.as_deref())
+            .map_err(|error| failed(&successor, error))?;
         self.record.of_successor().save(&successor)?;
         remove_if_present(&aside)?;
         fs::rename(&self.directory, &aside).map_err(|error| failed(&aside, error))?;
