@@ -35,6 +35,7 @@ mod tasks;
 pub use assemble::start_consensus;
 use assemble::{InitialState, StoreSource, assemble};
 use listeners::{Listeners, WaitingPort};
+use preflight::rollout;
 pub use preflight::{CheckError, check_takeover};
 pub use process::{run, run_with, stop_signal};
 pub use results::ResultDispatcher;
@@ -404,11 +405,40 @@ async fn take_over(
         tokio::task::spawn_blocking(move || place.prepare()).await.map_err(panicked)??;
     let Some(mut prepared) = prepared else { return Ok(()) };
     prepared.database_note = drop_in::note_of(config);
-    if !config.force_new_cluster {
-        takeover_quorum::wait(&prepared.stored, &prepared.voters, dialer, peer, progress).await?;
+    let mut waiting = WaitingTakeover { prepared: Some(prepared), place: TakeOver::new(config) };
+    if let Some(prepared) = &waiting.prepared
+        && !config.force_new_cluster
+    {
+        let quorum =
+            takeover_quorum::wait(&prepared.stored, &prepared.voters, dialer, peer, progress);
+        let member = (prepared.survey(), prepared.database().clone());
+        tokio::select! {
+            // The wait serves the peer port, which the checks expect.
+            biased;
+            result = quorum => result?,
+            never = rollout::report_readiness(config, dialer, member, progress), if config.drop_in => never,
+        }
+        progress.bootstrap_wait(None);
     }
+    let prepared = waiting.prepared.take().expect("only this line takes it");
     let place = TakeOver::new(config);
     Ok(tokio::task::spawn_blocking(move || place.commit(prepared)).await.map_err(panicked)??)
+}
+
+/// Removes the imported copy if the member is stopped while it waits. etcd may return then, and
+/// needs its volume as it was.
+struct WaitingTakeover {
+    prepared: Option<PreparedTakeover>,
+    place: TakeOver,
+}
+
+impl Drop for WaitingTakeover {
+    fn drop(&mut self) {
+        if let Some(prepared) = self.prepared.take() {
+            drop(prepared);
+            self.place.abandon();
+        }
+    }
 }
 
 /// Serves clients until `stop`, once this member has applied what was `committed` before it

@@ -20,6 +20,9 @@ use tokio_util::sync::CancellationToken;
 
 /// Delay between two requests to a peer. It adds to the downtime of a migration.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
+/// A request that takes longer gets company. A replaced pod has a new address, and a request to the
+/// old one hangs until its timeout.
+const OVERLAP_DELAY: Duration = Duration::from_millis(500);
 /// Timeout of one request. A peer that is importing its data responds only afterwards.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -66,7 +69,6 @@ pub async fn wait(
         () = wait_until_running(&others, needed, probe) => {}
         () = serving.count().then(|_| std::future::pending()) => {}
     }
-    progress.bootstrap_wait(None);
     Ok(())
 }
 
@@ -79,10 +81,22 @@ async fn wait_until_running<P: Copy, F: Future<Output = bool>>(
 ) {
     let probe = &probe;
     let poll = |peer| async move {
-        while !probe(peer).await {
-            tokio::time::sleep(POLL_INTERVAL).await;
+        let mut requests = FuturesUnordered::new();
+        loop {
+            requests.push(probe(peer));
+            let any = async {
+                while let Some(runs) = requests.next().await {
+                    if runs {
+                        return true;
+                    }
+                }
+                tokio::time::sleep(POLL_INTERVAL).await;
+                false
+            };
+            if tokio::time::timeout(OVERLAP_DELAY, any).await == Ok(true) {
+                return peer;
+            }
         }
-        peer
     };
     let mut missing: FuturesUnordered<_> = peers.iter().copied().map(poll).collect();
     let mut found = Vec::new();
@@ -170,5 +184,19 @@ mod tests {
         let probe = |peer: char| std::future::ready(now().contains(peer));
         wait_until_running(&['a', 'b', 'c', 'd'], 2, probe).await;
         assert_eq!(now(), "ac");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_request_that_hangs_does_not_delay_the_next() {
+        let start = tokio::time::Instant::now();
+        let probe = |()| async move {
+            let has_moved = start.elapsed() >= Duration::from_secs(2);
+            if !has_moved {
+                tokio::time::sleep(REQUEST_TIMEOUT).await;
+            }
+            has_moved
+        };
+        wait_until_running(&[()], 1, probe).await;
+        assert_eq!(start.elapsed().as_secs(), 2);
     }
 }

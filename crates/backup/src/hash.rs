@@ -73,8 +73,12 @@ fn of_rusd(
     }
 }
 
-/// Hashes a database in two passes; the first finds the newest record of each key.
-fn of_database(database: &Database, revision: i64) -> Result<(u32, i64, i64), HashError> {
+/// Hashes a database in two passes; the first finds the newest record of each key. Returns the
+/// same as [`of`].
+///
+/// # Errors
+/// The database is damaged, or lacks the revision.
+pub fn of_database(database: &Database, revision: i64) -> Result<(u32, i64, i64), HashError> {
     let compacted = contents::read(database)?.image.compact_revision;
     let begin = crc32c::crc32c(schema::KEY);
     if revision < 0 {

@@ -6,9 +6,11 @@
 //! | a snapshot of the running etcd | `source.rs` |
 //! | the other members' lists and hashes | `peers.rs` |
 //! | HTTP/2 on the way to them | `http2.rs` |
+//! | all of them, as the readiness of a pod in a rolling update | `rollout.rs` |
 
 pub mod http2;
 pub mod peers;
+pub mod rollout;
 pub mod source;
 
 use super::TlsSetup;

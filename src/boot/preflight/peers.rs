@@ -4,6 +4,7 @@
 use super::{CheckError, http2};
 use futures::future::join_all;
 use rusd_config::Config;
+use rusd_etcdfiles::bolt::read::Database;
 use rusd_identity::InitialMember;
 use rusd_identity::remote::{self, RemoteCluster};
 use rusd_migration::takeover::Survey;
@@ -15,6 +16,8 @@ use tokio::time::{sleep, timeout};
 
 /// For requests that take a member no work.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
+/// A member that takes longer for a read is not healthy.
+const HEALTH_TIMEOUT: Duration = Duration::from_secs(2);
 /// Enough for etcd to read its largest database from disk.
 const HASH_TIMEOUT: Duration = Duration::from_secs(120);
 /// A running compaction or a lagging member can spoil a comparison.
@@ -91,6 +94,60 @@ pub async fn check(
         }
     }
     Ok(format!("{seen}; {} run etcd, with equal hashes at revision {}", etcds.len(), compared?))
+}
+
+/// Checks that all other members respond with the same list, and that those that run etcd are in
+/// contact with their quorum. This takes them no work. Returns the voters that run etcd.
+pub async fn check_health(
+    dialer: &Dialer,
+    survey: &Survey,
+) -> Result<Vec<InitialMember>, CheckError> {
+    let others = survey.stored.founders.iter().filter(|it| it.id != survey.stored.member_id);
+    let views = join_all(others.map(|member| async move {
+        let viewed = timeout(HEALTH_TIMEOUT, view(dialer, member)).await;
+        let (_, view) = viewed.map_err(|_| unseen(member, &"no response in time"))??;
+        compare_lists(survey, member, &view)?;
+        Ok(view.protocol.is_none().then(|| member.clone()))
+    }));
+    let etcds = views.await.into_iter().filter_map(Result::transpose);
+    let mut etcds = etcds.collect::<Result<Vec<_>, CheckError>>()?;
+    etcds.retain(|member| survey.voters.contains(&member.id));
+    if etcds.len() <= survey.voters.len() / 2 {
+        // They have no quorum, however healthy they are.
+        return Ok(etcds);
+    }
+    let reads = etcds.iter().map(|member| async move {
+        // etcd answers this page after a linearizable read.
+        let path = "/downgrade/enabled";
+        let page = etcd::get(dialer, &member.peer_urls, path, Default::default(), HEALTH_TIMEOUT);
+        page.await.map(drop).map_err(|error| unseen(member, &format!("it cannot read: {error}")))
+    });
+    join_all(reads).await.into_iter().collect::<Result<(), _>>()?;
+    Ok(etcds)
+}
+
+/// Compares this member's stopped `database` with a running member that has the same hash as the
+/// others. That is impossible, and skipped, once the cluster has compacted since the stop.
+pub async fn compare_own_hash(
+    dialer: &Dialer,
+    database: &Database,
+    member: &InitialMember,
+) -> Result<(), CheckError> {
+    let database = database.clone();
+    let hashing = tokio::task::spawn_blocking(move || rusd_backup::hash::of_database(&database, 0));
+    let hashed = hashing.await.map_err(std::io::Error::other)?;
+    let (own, revision, compact_revision) = hashed.map_err(std::io::Error::other)?;
+    // A database that was never compacted has 0 or -1.
+    let is_comparable = |theirs: Hash| theirs.compact_revision.max(0) == compact_revision.max(0);
+    if revision <= compact_revision || !is_comparable(hash(dialer, member, 0).await?) {
+        return Ok(());
+    }
+    let theirs = hash(dialer, member, revision).await?;
+    if !is_comparable(theirs) || theirs.hash == i64::from(own) {
+        return Ok(());
+    }
+    let hashes = format!("this member has hash {own}, {} has hash {}", label(member), theirs.hash);
+    Err(CheckError::HashesDiffer { revision, hashes })
 }
 
 fn label(member: &InitialMember) -> String {

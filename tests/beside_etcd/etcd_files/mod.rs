@@ -8,8 +8,9 @@
 //! | `takeover` | rusd starts on the data dir of a stopped, killed or restored etcd |
 //! | `tail` | the entries of its log that a takeover translates |
 //! | `rolling` | three members are replaced one at a time, as under kubeadm, and rolled back |
+//! | `rollout` | the same, driven by readiness probes, as in a StatefulSet |
 //! | `markers` | what start scripts and a real etcd find in a rusd data dir |
-//! | `platforms` | the habits of platforms that run etcd, on etcd and on rusd with `--rusd-drop-in` |
+//! | `platforms` | the habits of platforms, on etcd and on rusd with `--rusd-drop-in` |
 //! | `load` | clients that write, watch and keep leases alive while servers are replaced |
 //! | `live` | live migration from etcd to rusd under that load |
 //! | `preflight` | the checks before etcd is stopped, and their dry run |
@@ -33,6 +34,7 @@ mod markers;
 mod platforms;
 mod preflight;
 mod rolling;
+mod rollout;
 mod round;
 mod tail;
 mod takeover;

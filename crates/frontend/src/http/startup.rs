@@ -6,6 +6,10 @@
 //! Every other connection waits, as if it had not been accepted, and then goes to the real server.
 //! Nothing is sent on it before. A gRPC client therefore does not consider it ready, and uses
 //! another member.
+//!
+//! There is one exception. During a rolling migration, a member reports ready so that the next one
+//! is replaced. A Service then sends it clients that know no other address, so it turns them away
+//! at once, and they connect again.
 
 use super::conn_limit::{self, ConnKind};
 use super::conn_monitor::HEADER_TIMEOUT;
@@ -22,7 +26,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, watch};
 use tokio_util::sync::CancellationToken;
 
 /// Most starts are over by then, and need none of this.
@@ -35,11 +39,29 @@ const MAX_READ_BYTES: usize = 8 << 10;
 pub struct Startup {
     reason: Mutex<Option<String>>,
     is_asked: AtomicBool,
+    rollout: watch::Sender<Rollout>,
     /// Cancelled when the member serves clients.
     pub finished: CancellationToken,
 }
 
+/// What a member that waits for the next one of a rolling migration reports.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Rollout {
+    /// It has not reported ready, or its wait is over. Clients wait for it.
+    #[default]
+    None,
+    /// It reports ready, and turns clients away.
+    MayContinue,
+    /// It reports ready no longer. A Service is slow to notice, so it still turns clients away.
+    MustPause,
+}
+
 impl Startup {
+    /// Sets what readiness probes report during a rolling migration.
+    pub fn set_rollout(&self, rollout: Rollout) {
+        self.rollout.send_replace(rollout);
+    }
+
     /// Sets what `/readyz` reports.
     pub fn set_reason(&self, reason: String) {
         *self.reason.lock() = Some(reason);
@@ -58,21 +80,25 @@ impl Startup {
         format!("[-]linearizable_read failed: {}{reason}\n", rusd_health::STARTING)
     }
 
-    /// The status and body for a GET of `target`; `None` unless that is a probe.
+    /// The status and body for a GET of `target`; `None` if the request must wait.
     fn response(&self, target: &str) -> Option<(StatusCode, String)> {
         let (path, query) = target.split_once('?').unwrap_or((target, ""));
         let has = |wanted: &str| query.split('&').any(|pair| pair.starts_with(wanted));
+        let rollout = *self.rollout.borrow();
+        let may_continue = rollout == Rollout::MayContinue;
         Some(match path {
             "/livez" | "/livez/serializable_read" if has("verbose") => {
                 (StatusCode::OK, "[+]serializable_read ok\nok\n".into())
             }
             "/livez" | "/livez/serializable_read" => (StatusCode::OK, "ok\n".into()),
+            "/readyz" if may_continue => (StatusCode::OK, "ok\n".into()),
             "/readyz" => (StatusCode::SERVICE_UNAVAILABLE, self.readyz()),
             // The liveness probe of older charts. Other forms of `/health` wait for the member,
             // since scripts use them to do just that.
-            "/health" if has("serializable=true") => {
+            "/health" if may_continue || has("serializable=true") => {
                 (StatusCode::OK, r#"{"health":"true","reason":""}"#.into())
             }
+            _ if rollout != Rollout::None => (StatusCode::SERVICE_UNAVAILABLE, self.readyz()),
             _ => return None,
         })
     }
@@ -117,7 +143,12 @@ async fn serve_one(
     let opened = arrival.open_preferring(Alpn::Http1).await;
     let mut stream = opened.inspect_err(|rejected| log_rejected(rejected, "client")).ok()?;
     let mut received = Vec::new();
+    let mut rollout = startup.rollout.subscribe();
     loop {
+        let may_be_probe = b"GET ".starts_with(&received[..received.len().min(4)]);
+        if *rollout.borrow_and_update() != Rollout::None && !may_be_probe {
+            return None;
+        }
         let room = MAX_READ_BYTES.saturating_sub(received.len()) as u64;
         let is_silent = received.is_empty();
         let mut limited = (&mut stream).take(room);
@@ -125,6 +156,7 @@ async fn serve_one(
             biased;
             () = served.cancelled() => break,
             () = returns.closed() => return None,
+            _ = rollout.changed() => 0,
             read = limited.read_buf(&mut received), if room > 0 => read.ok().filter(|count| *count > 0)?,
             // Without a read, nothing would show that the client has left.
             () = tokio::time::sleep(HEADER_TIMEOUT), if is_silent || room == 0 => return None,

@@ -1,7 +1,9 @@
 //! What could stop a takeover on this host. The checks change nothing, and work while etcd runs.
 
 use super::prior::Projection;
-use super::{LogError, TakeOver, TakeOverError, aside, database, failed, newest, tail};
+use super::{
+    LogError, PreparedTakeover, TakeOver, TakeOverError, aside, database, failed, newest, tail,
+};
 use crate::to_etcd;
 use rusd_etcdfiles::bolt::read::Database;
 use rusd_etcdfiles::wal::{self, Log};
@@ -146,6 +148,18 @@ impl TakeOver {
             compact_revision: plan.image.compact_revision,
             bytes,
         })
+    }
+}
+
+impl PreparedTakeover {
+    /// Describes the member for the remaining checks. Nothing is left to import.
+    pub fn survey(&self) -> Survey {
+        Survey {
+            stored: self.stored.clone(),
+            voters: self.voters.clone(),
+            compact_revision: self.end.image.compact_revision,
+            bytes: 0,
+        }
     }
 }
 

@@ -216,7 +216,7 @@ pub struct PreparedTakeover {
     entries: tail::Entries,
     takeover: TakeOver,
     /// Keeps etcd from starting on this data meanwhile.
-    _lock: Database,
+    locked: Database,
 }
 
 impl TakeOver {
@@ -370,7 +370,8 @@ impl TakeOver {
         self.finish_renames()
     }
 
-    fn abandon(&self) {
+    /// Removes the imported copy, after a [`PreparedTakeover`] was dropped.
+    pub fn abandon(&self) {
         // The next start removes any leftover, or continues with it if it is complete.
         let _ = discard(&self.staging_dir());
     }
@@ -438,19 +439,33 @@ impl TakeOver {
             end,
             entries,
             takeover: self.clone(),
-            _lock: database,
+            locked: database,
         })
     }
 }
 
 impl PreparedTakeover {
+    /// etcd's database.
+    pub fn database(&self) -> &Database {
+        &self.locked
+    }
+
     /// Makes everything durable, moves etcd's data aside, and puts the open store in its place.
     ///
     /// # Errors
     /// The disk fails. The next start then retries, or continues if the staged data is complete.
     pub fn open(self, sink: Arc<dyn ResultSink>) -> Result<OpenedStore, TakeOverError> {
-        let Self { stored, revision, database_note, import, end, entries, takeover, _lock, .. } =
-            self;
+        let Self {
+            stored,
+            revision,
+            database_note,
+            import,
+            end,
+            entries,
+            takeover,
+            locked: _lock,
+            ..
+        } = self;
         let entries = entries.into_iter().map(|(at, payload)| Ok((import::position(at), payload)));
         let opened = import.finish_with_payloads::<StorageError>(end, entries, sink)?;
         identity::bootstrap::record_wal_dir(&takeover.staging_dir(), takeover.wal_dir.as_deref());
