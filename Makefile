@@ -263,7 +263,7 @@ package: ## dist/: archives, Debian packages, an image and a chart for ARCH="amd
 	scripts/package.sh $(ARCH)
 	$(if $(filter amd64,$(ARCH)),scripts/package-build.sh --check-size)
 
-package-test: ## install and smoke-test the packages in dist/; PART=archive,deb,hosts,image,kubeadm,chart
+package-test: ## install and smoke-test the packages in dist/; PART=archive,deb,hosts,image,shell,kubeadm,chart
 	tools/build.sh etcd grpcurl $(if $(filter chart,$(subst $(comma), ,$(or $(PART),chart))),kube-apiserver kube-controller-manager kubectl)
 	scripts/package-test.sh $(subst $(comma), ,$(PART))
 

@@ -9,6 +9,9 @@
 # The image is a drop-in replacement for etcd's official one: /usr/local/bin/{etcd,etcdctl,etcdutl},
 # ports 2379 and 2380, working directory /var/lib/etcd, command etcd with no entrypoint, user root,
 # no shell.
+#
+# With SHELLS, a directory with a result of shell.sh for each ARCH, it writes the second image. That
+# one has a shell, has the three commands in /usr/bin too, and sets --rusd-drop-in.
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
 out=$(realpath -m "$1"); shift
@@ -17,6 +20,7 @@ name=${IMAGE:-$(sed -n 's/^ *repository: //p' packaging/chart/values.yaml)}
 # kubeadm compares the tag with the version of the running etcd.
 kubeadm=${name,,}:$(scripts/package-version.sh etcd)-$version
 name=${name,,}:$version
+if [ -n "${SHELLS:-}" ]; then name+=-shell kubeadm+=-shell; fi
 work=$(mktemp -d)
 trap 'rm -rf "$work"' EXIT
 umask 022
@@ -32,6 +36,7 @@ keep() { # keep FILE MEDIA_TYPE: moves it to the blobs, and prints its descripto
 manifests=() legacy=()
 for each in "$@"; do
     arch=${each%%=*} root=$work/$arch
+    [ -z "${SHELLS:-}" ] || cp -a "$SHELLS/$arch" "$root"
     mkdir -p "$root"/{etc/ssl/certs,root,tmp,usr/local/bin,var/lib/etcd,var/etcd}
     chmod 1777 "$root/tmp"
     chmod 700 "$root/root" "$root/var/lib/etcd" "$root/var/etcd"
@@ -49,11 +54,12 @@ for each in "$@"; do
     install -m 755 "${each#*=}" "$root/usr/local/bin/rusd"
     # One file under four names, so that each can be copied out of the image alone.
     for link in etcd etcdctl etcdutl; do ln "$root/usr/local/bin/rusd" "$root/usr/local/bin/$link"; done
+    [ -z "${SHELLS:-}" ] || for link in etcd etcdctl etcdutl; do ln "$root/usr/local/bin/rusd" "$root/usr/bin/$link"; done
     tar -C "$root" --sort=name --mtime="@$SOURCE_DATE_EPOCH" --owner=0 --group=0 --numeric-owner -cf "$work/layer.tar" .
     inside=$(sha256sum "$work/layer.tar" | cut -d' ' -f1)
     gzip -n "$work/layer.tar"
     layer=$(keep "$work/layer.tar.gz" application/vnd.oci.image.layer.v1.tar+gzip)
-    jq -n --arg arch "$arch" --arg time "$time" --arg inside "sha256:$inside" --arg version "$version" '{
+    jq -n --arg arch "$arch" --arg time "$time" --arg inside "sha256:$inside" --arg version "$version" --arg shell "${SHELLS:+yes}" '{
         created: $time, architecture: $arch, os: "linux",
         config: {
             Env: ["PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin", "SSL_CERT_FILE=/etc/ssl/certs/ca-certificates.crt"],
@@ -65,7 +71,8 @@ for each in "$@"; do
         },
         rootfs: { type: "layers", diff_ids: [$inside] },
         history: [{ created: $time, created_by: "packaging/image.sh" }]
-    } | if $arch == "arm64" then . + { variant: "v8" } else . end' >"$work/config"
+    } | if $shell == "yes" then .config.Env += ["ETCD_RUSD_DROP_IN=true"] else . end
+      | if $arch == "arm64" then . + { variant: "v8" } else . end' >"$work/config"
     config=$(keep "$work/config" application/vnd.oci.image.config.v1+json)
     jq -n --argjson config "$config" --argjson layer "$layer" \
         '{ schemaVersion: 2, mediaType: "application/vnd.oci.image.manifest.v1+json", config: $config, layers: [$layer] }' >"$work/manifest"

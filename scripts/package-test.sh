@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Installs the packages that `make package` wrote to dist/, as a user would, and smoke-tests them.
 #
-# package-test.sh [archive] [deb] [hosts] [image] [kubeadm] [chart]     without arguments, all of them
+# package-test.sh [archive] [deb] [hosts] [image] [shell] [kubeadm] [chart]     without arguments, all of them
 #
 #   archive   in an empty directory: every name of the binary, a member, name resolution through
 #             /etc/hosts and DNS; other architectures under qemu
@@ -11,6 +11,7 @@
 #             namespace, also with users and a member down (packaging/test/hosts.sh)
 #   image     unpacked with umoci and run with crun or runc, else in a chroot; its
 #             binaries pass multi-node-test.sh
+#   shell     the second image: a start script's programs, paths and file test, in a chroot
 #   kubeadm   the static pod's command takes over from a real etcd, and what `kubeadm upgrade`
 #             does to the data dir
 #   chart     rendered by helm, checked against Kubernetes' schemas, and its pods run as
@@ -28,7 +29,7 @@ if [ "${RUSD_ALONE:-}" != yes ]; then
     # All downloads happen here, because the tests' namespaces have no outside network.
     export RUSD_ALONE=yes WORK=$work DEBIAN=${DEBIAN:-${XDG_CACHE_HOME:-$HOME/.cache}/rusd-debian}
     words=("$@")
-    [ $# -gt 0 ] || words=(archive deb hosts image kubeadm chart)
+    [ $# -gt 0 ] || words=(archive deb hosts image shell kubeadm chart)
     if [[ " ${words[*]} " =~ \ (deb|hosts)\  ]] && [ ! -e "$DEBIAN/ready" ] && command -v debootstrap >/dev/null; then
         rm -rf "$DEBIAN"
         debootstrap --variant=minbase --include=adduser,dbus,systemd bookworm "$DEBIAN" "${DEBIAN_MIRROR:-http://deb.debian.org/debian}" >"$work/debootstrap.log" ||
@@ -253,11 +254,12 @@ test_deb() {
     shut_down "$root" "$booted" "$cgroup"
 }
 
-unpack_image() { # unpack_image BUNDLE: of this machine's processor
-    mkdir -p "$WORK/layout"
-    [ -e "$WORK/layout/index.json" ] || tar -C "$WORK/layout" -xf "dist/rusd-$version-image.tar"
-    local blobs=$WORK/layout/blobs/sha256 index manifest layer
-    index=$(jq -r '.manifests[0].digest' "$WORK/layout/index.json")
+unpack_image() { # unpack_image BUNDLE [shell-]: of this machine's processor
+    local layout=$WORK/${2:-}layout
+    mkdir -p "$layout"
+    [ -e "$layout/index.json" ] || tar -C "$layout" -xf "dist/rusd-$version-${2:-}image.tar"
+    local blobs=$layout/blobs/sha256 index manifest layer
+    index=$(jq -r '.manifests[0].digest' "$layout/index.json")
     manifest=$(jq -r --arg arch "$machine" '.manifests[] | select(.platform.architecture == $arch) | .digest' "$blobs/${index#*:}")
     config=$(jq -r .config.digest "$blobs/${manifest#*:}")
     config=$blobs/${config#*:}
@@ -310,6 +312,25 @@ test_image() {
     fi
     has "its members and its etcdctl pass multi-node-test.sh" ' passed, 0 failed' \
         "$(RUSD_BIN=$root/usr/local/bin/etcd ETCDCTL=$root/usr/local/bin/etcdctl scripts/multi-node-test.sh 2>&1 | tail -n 40)"
+}
+
+test_shell() {
+    local root=$WORK/shell/rootfs config inside variables member
+    if [ ! -e "dist/rusd-$version-shell-image.tar" ]; then skipped+=("shell: no image, because mmdebstrap was missing"); return; fi
+    unpack_image "$WORK/shell" shell-
+    mapfile -t variables < <(jq -r '.config.Env[]' "$config")
+    inside=(env -i "${variables[@]}" "$(command -v chroot)" "$root")
+    "${inside[@]}" /bin/sh -c 'exec /usr/bin/etcd --data-dir /var/lib/etcd/data' >"$WORK/shell.log" 2>&1 &
+    member=$!
+    serves "the image with a shell" "${inside[@]}" /usr/bin/etcdctl
+    # shellcheck disable=SC2016 # The image's shell expands it.
+    has "a start script finds its programs, and the member's data" '^default true has data$' "$("${inside[@]}" /usr/bin/env bash -c '
+        echo "$(etcdctl member list | grep started | awk -F", " "{ print \$3 }")" \
+            "$(curl -s http://localhost:2379/health | sed "s/.*\(true\).*/\1/")" "$(test -f /var/lib/etcd/data/member/snap/db && echo has data)"' 2>&1)"
+    "${inside[@]}" etcdctl snapshot save /tmp/saved.db >>"$WORK/shell.log" 2>&1
+    ended "$member"
+    "${inside[@]}" /usr/bin/etcdutl snapshot restore /tmp/saved.db --data-dir /tmp/restored >>"$WORK/shell.log" 2>&1
+    has "also after a restore" 'NOT A DATABASE' "$(cat "$root/tmp/restored/member/snap/db")"
 }
 
 certificate() { # certificate NAME ADDRESS: as kubeadm makes them

@@ -14,12 +14,14 @@
 #   rusd-vVERSION-CPU-apple-darwin.tar.gz         the binary and links for macOS
 #   rusd_VERSION_ARCH.deb, rusd-dbgsym_...        for Debian and Ubuntu
 #   rusd-VERSION-image.tar                        multi-architecture container image (OCI)
+#   rusd-VERSION-shell-image.tar                  the same with a shell, for start scripts
 #   rusd-chart-VERSION.tgz                        for helm
 #   kubeadm.yaml                                  for kubeadm
 #   rusd-VERSION-ARCH.cdx.json                    software bill of materials (CycloneDX)
 #   SHA256SUMS
 #
 # Needs dpkg-deb, jq and Python. The output is reproducible: the same binaries give the same files.
+# The image with a shell also needs mmdebstrap, and depends on Debian's current packages.
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
 archs=("$@")
@@ -35,9 +37,13 @@ work=$(mktemp -d)
 trap 'rm -rf "$work"' EXIT
 umask 022
 rm -rf "$out"
-mkdir -p "$out" "$work/docs"
+mkdir -p "$out" "$work/docs" "$work/shells"
 pack() { # pack ARCHIVE DIRECTORY: what lies in $work/DIRECTORY
     tar -C "$work" --sort=name --mtime="@$SOURCE_DATE_EPOCH" --owner=0 --group=0 --numeric-owner -cf - "$2" | gzip -n >"$out/$1"
+}
+write_image() { # write_image NAME
+    ROOTS=$work/roots packaging/image.sh "$work/$1" "${images[@]}"
+    tar -C "$work/$1" --sort=name --mtime="@$SOURCE_DATE_EPOCH" --owner=0 --group=0 --numeric-owner -cf "$out/rusd-$version-$1.tar" .
 }
 
 cp LICENSE README.md CHANGELOG.md "$work/docs"
@@ -78,8 +84,13 @@ done
 
 if [ ${#images[@]} -gt 0 ]; then
     packaging/roots/pem.sh "$work/roots"
-    ROOTS=$work/roots packaging/image.sh "$work/image" "${images[@]}"
-    tar -C "$work/image" --sort=name --mtime="@$SOURCE_DATE_EPOCH" --owner=0 --group=0 --numeric-owner -cf "$out/rusd-$version-image.tar" .
+    write_image image
+    if command -v mmdebstrap >/dev/null; then
+        for each in "${images[@]}"; do packaging/shell.sh "$work/shells/${each%%=*}" "${each%%=*}"; done
+        SHELLS=$work/shells write_image shell-image
+    else
+        echo "package: mmdebstrap is missing, so the image with a shell is left out" >&2
+    fi
 fi
 
 # The version and the image's name are written into the chart and kubeadm's settings only here.

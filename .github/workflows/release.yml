@@ -92,6 +92,8 @@ jobs:
           rustup default 1.95
           # Artifacts lose the executable bit.
           chmod +x target/package/*/rusd
+          sudo apt-get update
+          sudo apt-get install -y debian-archive-keyring mmdebstrap
           scripts/package.sh amd64 arm64
 
       # For the test of the chart's continuous backup.
@@ -135,7 +137,7 @@ jobs:
           sudo apt-get update
           sudo apt-get install -y crun debootstrap lintian qemu-user-static skopeo
           tools/build.sh grpcurl
-          sudo env "PATH=$PATH" CI=true scripts/package-test.sh archive deb hosts image
+          sudo env "PATH=$PATH" CI=true scripts/package-test.sh archive deb hosts image shell
 
   publish:
     needs: [package, arm64]
@@ -162,6 +164,7 @@ jobs:
           skopeo login ghcr.io --username "$GITHUB_ACTOR" --password-stdin <<<"$TOKEN"
           for tag in "$version" "$(scripts/package-version.sh etcd)-$version"; do
               skopeo copy --all "oci-archive:dist/rusd-$version-image.tar:${IMAGE,,}:$tag" "docker://${IMAGE,,}:$tag"
+              skopeo copy --all "oci-archive:dist/rusd-$version-shell-image.tar:${IMAGE,,}:$tag-shell" "docker://${IMAGE,,}:$tag-shell"
           done
 
       - name: Release
