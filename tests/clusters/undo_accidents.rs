@@ -234,3 +234,152 @@ async fn what_is_back_neither_begins_nor_splits_a_burst() {
     }
     store.lists(["PersistentVolumeClaim shop/data, Deployment shop/web, Widget shop/blue"]);
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn only_kinds_that_are_known_to_return_correctly_are_restored() {
+    let store = Store::start().await;
+    let [unknown, named, reported, node] =
+        ["novelties/shop/a", "podgroups/shop/a", "csistoragecapacities/shop/a", "minions/one"];
+    for (path, kind) in
+        [(unknown, "Novelty"), (named, "PodGroup"), (reported, "Capacity"), (node, "Node")]
+    {
+        store.create(path, kind, None, json!({})).await;
+    }
+    store.delete_shop().await;
+    let reasons = ["does not know its kind", "only with --object", "left to its storage driver"];
+    assert_says(&store.undo(&["--yes", "--controllers-stopped"]), 1, &reasons);
+    assert!(store.get(SHOP).await.is_object());
+    store.delete(&[node]).await;
+    assert_says(&store.rusd("rusd undo --object=node/one --yes"), 1, &["left to its kubelet"]);
+    for path in [unknown, named, reported, node] {
+        assert_eq!(store.get(path).await, Value::Null, "{path}");
+    }
+    let ended = store.undo(&["--object=podgroup/a", "--yes", "--controllers-stopped"]);
+    assert_says(&ended, 0, &["1 object restored."]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_pod_of_a_lost_node_does_not_return_as_failed() {
+    let store = Store::start().await;
+    let pod = "pods/shop/db";
+    store.create(pod, "Pod", None, json!({})).await;
+    let conditions = json!([{"type": "DisruptionTarget", "reason": "DeletionByPodGC"}]);
+    store.set(pod, "status", json!({"phase": "Failed", "conditions": conditions})).await;
+    store.delete(&[pod]).await;
+    let [undo] = store.lists(["Pod shop/db"]);
+    assert_says(&store.rusd(&format!("{undo} --controllers-stopped")), 0, &[]);
+    assert_eq!(store.get(pod).await["status"], json!({"phase": "Pending"}));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_value_returns_only_in_the_encryption_that_is_used_now() {
+    let store = Store::start().await;
+    let kms = |key: &str| format!("k8s:enc:kms:v2:vault:\n\x01x\x12\x01{key}");
+    let undo = || store.undo(&["--object=secret/password", "--dry-run"]);
+    let [older, other] = ["secrets/bank/older", "secrets/bank/other"];
+    for (old, now, is_refused) in [
+        ("plain".to_owned(), "plain".to_owned(), false),
+        ("plain".into(), ENCRYPTED.into(), true),
+        (kms("1"), kms("1"), false),
+        (kms("1"), kms("2"), true),
+        ("k8s:enc:kms:v1:vault:x".into(), "k8s:enc:kms:v1:vault:x".into(), true),
+    ] {
+        // A value that has yet to be rewritten does not count.
+        store.put(older, &old).await;
+        store.put(SECRET, &old).await;
+        store.delete(&[SECRET]).await;
+        store.put(other, &now).await;
+        let said = undo().stdout;
+        assert_eq!(said.contains("add --with-old-encryption"), is_refused, "{now}: {said}");
+    }
+    // Without another Secret, only a restart of an API server is reason for doubt.
+    store.put(SECRET, "plain").await;
+    store.delete(&[SECRET, older, other]).await;
+    assert!(!undo().stdout.contains("--with-old-encryption"));
+    store.put("masterleases/192.0.2.1", "").await;
+    assert_says(&undo(), 0, &["has started since", "add --with-old-encryption"]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_encrypted_object_returns_with_no_allocation() {
+    let store = Store::start().await;
+    let [pod, service] = ["pods/shop/db", "services/specs/shop/db"];
+    for path in [pod, service] {
+        store.put(path, ENCRYPTED).await;
+        store.delete(&[path]).await;
+    }
+    store.put("services/specs/bank/new", ENCRYPTED).await;
+    for (object, reason) in [("pod", "cannot be released"), ("svc", "taken by services bank/new")] {
+        let object = format!("--object={object}/db");
+        assert_says(&store.undo(&[&object, "--yes", "--controllers-stopped"]), 1, &[reason]);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_revert_lowers_no_counter_and_takes_one_attempt() {
+    let store = Store::start().await;
+    let [agent, settings] = ["daemonsets/shop/agent", "configmaps/shop/settings"];
+    store.create(agent, "DaemonSet", None, json!({"image": "good"})).await;
+    let counters = |template: &str, revision: &str| {
+        json!({
+            "deprecated.daemonset.template.generation": template,
+            "deployment.kubernetes.io/revision": revision,
+        })
+    };
+    store.set(agent, "metadata.annotations", counters("1", "1")).await;
+    store.set(agent, "spec.image", "bad".into()).await;
+    store.set(agent, "metadata.annotations", counters("2", "2")).await;
+    store.put(settings, ENCRYPTED).await;
+    store.put(settings, format!("{ENCRYPTED}, but bad")).await;
+    for object in ["--object=ds/agent", "--object=cm/settings"] {
+        let ended = store.undo(&[object, "--yes", "--controllers-stopped"]);
+        assert_says(&ended, 0, &["1 object restored."]);
+    }
+    let agent = store.get(agent).await;
+    assert_eq!(agent["spec"]["image"], "good");
+    assert_eq!(agent["metadata"]["annotations"], counters("3", "2"));
+    assert_eq!(store.get(settings).await, ENCRYPTED);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_encrypted_release_with_hooks_is_handed_to_a_person() {
+    let store = Store::start().await;
+    let record = "secrets/shop/sh.helm.release.v1.web.v1";
+    store.delete(&[SECRET]).await;
+    for status in ["pending-install", "deployed", "uninstalling, in a hook", "uninstalling"] {
+        store.put(record, format!("{ENCRYPTED} {status}")).await;
+    }
+    store.delete(&[WIDGET, record]).await;
+    let list = json_lines(&store.rusd("rusd undo -wjson")).remove(0);
+    let mut accidents = list["accidents"].as_array().expect("a list").iter();
+    let release = accidents.find(|it| it["title"] == "Helm release shop/web").expect("listed");
+    let undo = format!("{} --yes", release["command"].as_str().expect("text"));
+    assert_says(&store.rusd(&undo), 1, &["`helm status`", "Needs a person"]);
+
+    // After a hook that follows the deletions, the record is not seen to belong to them.
+    let names =
+        json!({"meta.helm.sh/release-name": "web", "meta.helm.sh/release-namespace": "shop"});
+    store.create(WIDGET, "Widget", None, json!({})).await;
+    store.set(WIDGET, "metadata.annotations", names).await;
+    store.delete(&[WIDGET]).await;
+    store.put(record, format!("{ENCRYPTED} uninstalling, in a later hook")).await;
+    store.delete(&[record]).await;
+    let ended = store.undo(&["--object=widgets.example.com/blue", "--yes"]);
+    assert_says(&ended, 1, &["--object=secret/sh.helm.release.v1.web.v1"]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn no_tenant_is_overlooked() {
+    let store = Store::start().await;
+    assert_says(&store.rusd("rusd undo"), 0, &["No accidents"]);
+    assert_says(&store.rusd("rusd undo --etcd-prefix=/typo"), 1, &["no Kubernetes cluster at"]);
+    let tenant = "/blue/namespaces/kube-system";
+    for args in [&["put", tenant, "{}"][..], &["del", tenant]] {
+        assert_says(&store.cluster.etcdctl(args), 0, &[]);
+        assert_says(&store.rusd("rusd undo"), 1, &["such as /blue/ or /registry/"]);
+    }
+    for line in ["user add root:r", "user grant-role root root", "user add ann:a", "auth enable"] {
+        assert_says(&store.cluster.etcdctl(&Vec::from_iter(line.split(' '))), 0, &[]);
+    }
+    assert_says(&store.rusd("rusd undo --user=ann:a"), 1, &["with --etcd-prefix"]);
+}

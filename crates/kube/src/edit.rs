@@ -4,7 +4,7 @@
 use crate::protobuf::{MAGIC, Records, Wire};
 use crate::schema::Message;
 use crate::{Encoding, Error, decode, encoding, metadata};
-use prost::encoding::{bytes, int64};
+use prost::encoding::{bytes, int64, string};
 use serde_json::Value;
 
 /// The field of the protobuf envelope that holds the object.
@@ -19,6 +19,8 @@ pub enum Replacement<'a> {
     Text(&'a str),
     /// An integer.
     Number(i64),
+    /// A map of strings.
+    Texts(&'a serde_json::Map<String, Value>),
     /// What another version of the object has there.
     From(&'a [u8]),
 }
@@ -44,6 +46,14 @@ pub fn replace(value: &[u8], path: &str, new: Replacement<'_>) -> Result<Vec<u8>
         Replacement::Nothing => {}
         Replacement::Text(text) => bytes::encode(last, &text.as_bytes().to_vec(), &mut records),
         Replacement::Number(number) => int64::encode(last, &number, &mut records),
+        Replacement::Texts(map) => {
+            for (name, text) in map {
+                let mut entry = Vec::new();
+                string::encode(1, name, &mut entry);
+                string::encode(2, &crate::string(text).to_owned(), &mut entry);
+                bytes::encode(last, &entry, &mut records);
+            }
+        }
         Replacement::From(other) => {
             let mut rest = other.strip_prefix(MAGIC).ok_or(Error::Damaged)?;
             for number in &numbers {
@@ -100,6 +110,7 @@ fn replace_in_json(value: &[u8], path: &str, new: Replacement<'_>) -> Result<Vec
         Replacement::Nothing => None,
         Replacement::Text(text) => Some(text.into()),
         Replacement::Number(number) => Some(number.into()),
+        Replacement::Texts(map) => Some(map.clone().into()),
         Replacement::From(other) => decode(other)?.pointer_mut(path).map(Value::take),
     };
     if object.pointer(path) == new.as_ref() {

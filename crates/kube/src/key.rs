@@ -2,27 +2,11 @@
 //! resource is usually its plural. Custom resources, their definitions and API services have
 //! `GROUP/PLURAL`; only a group contains a dot.
 
+use crate::kinds::{Kind, Policy, Trait};
 use crate::{Encoding, encoding, metadata};
 use serde_json::Value;
 
 const DEFAULT_PREFIX: &str = "/registry/";
-/// Directories that are not named after their resource.
-const IRREGULAR: [(&str, &str); 5] = [
-    ("controllers", "replicationcontrollers"),
-    ("ingress", "ingresses"),
-    ("minions", "nodes"),
-    ("services/endpoints", "endpoints"),
-    ("services/specs", "services"),
-];
-const TRANSIENT: [&str; 7] = [
-    "events",
-    "leases",
-    "leasecandidates",
-    "masterleases",
-    "peerserverleases",
-    "ranges",
-    "ipaddresses",
-];
 /// Resources whose directory shows where an unusual prefix ends, if the value does not.
 const WELL_KNOWN: &str = "configmaps controllerrevisions cronjobs daemonsets deployments endpoints \
     endpointslices events ingresses jobs leases masterleases namespaces nodes \
@@ -56,7 +40,6 @@ impl<'a> Key<'a> {
         let is_nested = !group.is_empty() || first == "services";
         let (plural, rest) = if is_nested { rest.split_once('/')? } else { (first, rest) };
         let directory = &path[..path.len() - rest.len() - 1];
-        let irregular = IRREGULAR.iter().find(|(known, _)| *known == directory);
         let (namespace, name) = match rest.split_once('/') {
             Some((namespace, name)) => (Some(namespace), name),
             None => (None, rest),
@@ -65,7 +48,7 @@ impl<'a> Key<'a> {
             prefix: &key[..key.len() - path.len()],
             directory,
             group,
-            resource: irregular.map_or(plural, |(_, resource)| resource),
+            resource: Kind::at(directory).map_or(plural, |kind| kind.resource),
             namespace,
             name,
         })
@@ -73,7 +56,12 @@ impl<'a> Key<'a> {
 
     /// Whether it belongs to an event, a lease or an allocator, whose old state must not return.
     pub fn is_transient(&self) -> bool {
-        TRANSIENT.contains(&self.directory)
+        Kind::at(self.directory).is_some_and(|kind| kind.policy == Policy::Transient)
+    }
+
+    /// Whether it belongs to a built-in kind with this trait.
+    pub fn has(&self, wanted: Trait) -> bool {
+        Kind::at(self.directory).is_some_and(|kind| kind.traits.contains(&wanted))
     }
 
     /// Splits a key under any prefix, so that the parts agree with the object in `value`. For an

@@ -9,6 +9,7 @@ mod cbor;
 mod edit;
 mod json;
 mod key;
+pub mod kinds;
 mod lifecycle;
 mod manager;
 mod protobuf;
@@ -33,6 +34,9 @@ const UNKNOWN_FIELD: &str = "unknown field ";
 /// Followed by `PROVIDER:VERSION:KEY_NAME:` and the ciphertext.
 const ENCRYPTED_MAGIC: &[u8] = b"k8s:enc:";
 const MAX_PROVIDER_BYTES: usize = 128;
+
+/// The API server raises this annotation of a DaemonSet with each change of its template.
+pub const TEMPLATE_GENERATION: &str = "deprecated.daemonset.template.generation";
 
 /// The format of a stored value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -93,10 +97,35 @@ pub fn intent(value: &[u8]) -> Option<Value> {
     let mut object = decode(value).ok()?;
     let mut metadata = object["metadata"].take();
     let mut annotations = metadata["annotations"].as_object().cloned().unwrap_or_default();
-    annotations.retain(|name, _| !name.starts_with("deployment.kubernetes.io/"));
+    annotations.retain(|name, _| !is_counter(name));
     object["metadata"] = Value::Array(vec![metadata["labels"].take(), annotations.into()]);
     object["status"] = Value::Null;
     Some(object)
+}
+
+/// Whether an annotation holds a number that Kubernetes maintains, and that must not go back.
+pub fn is_counter(annotation: &str) -> bool {
+    annotation.starts_with("deployment.kubernetes.io/") || annotation == TEMPLATE_GENERATION
+}
+
+/// Names the provider and key of a value, such as `aescbc:v1:key1`, or else `identity`. Returns
+/// `None` if the value does not say which key it needs, as with KMS v1.
+pub fn encryption(value: &[u8]) -> Option<String> {
+    let Some(rest) = value.strip_prefix(ENCRYPTED_MAGIC) else { return Some("identity".into()) };
+    let parts: Vec<_> = rest.splitn(4, |byte| *byte == b':').collect();
+    let [provider, version, name, mut data] = parts[..] else { return None };
+    let named = [provider, version, name].join(&b':').escape_ascii().to_string();
+    // For KMS that name is the plugin's. Version 2 has the ID of its key in the second field.
+    if provider != b"kms" {
+        return Some(named);
+    }
+    loop {
+        if let (2, protobuf::Wire::Bytes(id)) =
+            protobuf::Records::read(&mut data).filter(|_| version == b"v2")?
+        {
+            return Some(format!("{named}:{}", id.escape_ascii()));
+        }
+    }
 }
 
 fn decode_within(value: &[u8], budget: &mut Budget) -> Result<Value, Error> {

@@ -3,14 +3,17 @@
 use serde_json::Value;
 
 /// Finalizers that only delay a deletion, and clean up nothing outside the store.
-const PASSIVE_FINALIZERS: [&str; 7] = [
+const PASSIVE_FINALIZERS: [&str; 10] = [
     "batch.kubernetes.io/job-tracking",
     "customresourcecleanup.apiextensions.k8s.io",
     "foregroundDeletion",
     "kubernetes.io/pv-protection",
     "kubernetes.io/pvc-protection",
+    "kubernetes.io/vac-protection",
+    "networking.k8s.io/service-cidr-finalizer",
     "orphan",
     "resource.kubernetes.io/delete-protection",
+    "scheduling.k8s.io/podgroup-protection",
 ];
 
 /// Whether its deletion has begun. Helm has a mark of its own, on the record of a release.
@@ -37,7 +40,13 @@ pub fn has_finished(object: &Value) -> bool {
         "Job" => {
             has_condition(object, &["Complete", "Failed", "SuccessCriteriaMet", "FailureTarget"])
         }
-        "Pod" => matches!(string(&object["status"]["phase"]), "Succeeded" | "Failed"),
+        // Kubernetes fails the pods of a lost node only in order to delete them.
+        "Pod" => {
+            matches!(string(&object["status"]["phase"]), "Succeeded" | "Failed")
+                && !items(&object["status"]["conditions"])
+                    .iter()
+                    .any(|it| it["reason"] == "DeletionByPodGC")
+        }
         _ => false,
     }
 }

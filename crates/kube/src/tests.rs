@@ -229,3 +229,16 @@ fn a_replacement_keeps_all_other_bytes() {
     assert_eq!(replace(&placed, "/spec/nodeName", Replacement::Nothing), Ok(pod()));
     assert_eq!(replace(&pod(), "/spec", Replacement::From(&placed)), Ok(placed));
 }
+
+#[test]
+fn an_encryption_is_named_by_its_provider_and_key() {
+    let kms = |version: &str, key: &str| {
+        let head = format!("k8s:enc:kms:{version}:vault:").into_bytes();
+        encryption(&[head, field(1, "ciphertext"), field(2, key)].concat())
+    };
+    assert_eq!(kms("v2", "key-7").as_deref(), Some("kms:v2:vault:key-7"));
+    assert_eq!(kms("v1", "key-7"), None);
+    assert_eq!(encryption(b"k8s:enc:kms:v2:vault:\xff"), None);
+    assert_eq!(encryption(b"k8s:enc:aesgcm:v1:one:a:b").as_deref(), Some("aesgcm:v1:one"));
+    assert_eq!(encryption(&pod()).as_deref(), Some("identity"));
+}

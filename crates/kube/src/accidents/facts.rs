@@ -2,6 +2,7 @@
 //! takes little memory whatever the size of its object.
 
 use crate::budget::{Budget, SMALL_BYTES};
+use crate::kinds::Trait;
 use crate::{
     Encoding, Key, encoding, has_condition, has_finished, is_marked, items, metadata, string,
 };
@@ -10,18 +11,8 @@ use std::hash::{DefaultHasher, Hash, Hasher};
 
 /// Limit for an object's owners, and for its references.
 const MAX_TAGS: usize = 64;
-/// Resources that only controllers write, and that have no owner references.
-const BOOKKEEPING: [&str; 6] = [
-    "certificatesigningrequests",
-    "ciliumidentities",
-    "csinodes",
-    "endpoints",
-    "ipamhandles",
-    "volumeattachments",
-];
-/// Resources that a controller derives from their owner.
-pub const DERIVED: [&str; 6] =
-    ["controllerrevisions", "endpointslices", "jobs", "pods", "replicasets", "resourceclaims"];
+/// Custom resources that only network plugins write, and that have no owner references.
+const BOOKKEEPING: [&str; 2] = ["ciliumidentities", "ipamhandles"];
 
 /// Who usually deletes an object.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -76,7 +67,7 @@ impl Facts {
             keeper: keeper(key, &object),
             create_revision,
             was_marked: is_marked(&object),
-            is_plain_data: !object.is_null() && matches!(key.directory, "secrets" | "configmaps"),
+            is_plain_data: !object.is_null() && key.has(Trait::Data),
             has_finished: has_finished(&object),
             is_complete: key.directory == "jobs"
                 && has_condition(&object, &["Complete", "SuccessCriteriaMet"]),
@@ -163,9 +154,9 @@ fn keeper(key: &Key<'_>, object: &Value) -> Keeper {
             metadata["labels"]["kube-aggregator.kubernetes.io/automanaged"].is_string()
         }
         "secrets" => key.name.starts_with("bootstrap-token-"),
-        _ => BOOKKEEPING.contains(&key.resource),
+        _ => key.has(Trait::Routine) || BOOKKEEPING.contains(&key.resource),
     };
-    let is_derived = |owner: &Value| DERIVED.contains(&key.directory) || owner["kind"] == "Pod";
+    let is_derived = |owner: &Value| key.has(Trait::Derived) || owner["kind"] == "Pod";
     if is_spent || controller.is_some_and(is_derived) {
         Keeper::Kubernetes
     } else if controller.is_some()

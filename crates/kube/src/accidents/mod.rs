@@ -12,8 +12,10 @@ mod facts;
 mod group;
 mod summary;
 
+pub use facts::release_of;
 pub use summary::{COMPACTION_KEY, Reach, Summary, undo_command};
 
+use crate::kinds::Trait;
 use crate::{Encoding, Key, encoding, is_marked, metadata};
 use facts::Facts;
 use std::collections::HashMap;
@@ -143,8 +145,7 @@ impl History {
             // An uninstall deletes a chart's objects right after the mark, and then the records.
             let since = &self.removals[self.removals.partition_point(|it| it.began < *updated)..];
             let mut others = since.iter().filter(|it| self.key(it).directory != parsed.directory);
-            let first =
-                others.clone().find(|it| !facts::DERIVED.contains(&self.key(it).directory))?;
+            let first = others.clone().find(|it| !self.key(it).has(Trait::Derived))?;
             let last = others.next_back()?;
             let namespace = format!("{}namespaces/{}", self.prefix, parsed.namespace?);
             let is_uninstall = !self.open.contains_key(namespace.as_bytes())

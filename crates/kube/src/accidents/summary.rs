@@ -138,9 +138,9 @@ impl History {
         match (end_ms().filter(|end_ms| *end_ms > now_ms), reach) {
             (Some(end_ms), _) => format!("for about {} more", duration(end_ms - now_ms)),
             (None, Reach::Backup(_)) => "as long as the backup keeps it".into(),
-            (None, Reach::History(_)) => {
-                "until it is compacted, by default 5 to 10 minutes after it happened".into()
-            }
+            // Without the API server's key, only the members' own retention applies, if any.
+            (None, Reach::History(None)) => "until the history is compacted".into(),
+            (None, Reach::History(_)) => "until the API server compacts it, in minutes".into(),
         }
     }
 }

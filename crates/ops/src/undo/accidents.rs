@@ -1,8 +1,9 @@
 //! Plain `rusd undo`: lists the recent accidents of a Kubernetes cluster.
 
 use super::cluster::Cluster;
+use super::past::Past;
 use super::removals::Origin;
-use rusd_ctl::exit::Outcome;
+use rusd_ctl::exit::{FAILED, Outcome, fail};
 use rusd_ctl::print::{Format, OutputBuffer};
 use rusd_gocompat::{escape_json, escape_unprintable};
 use rusd_kube::accidents::{COMPACTION_KEY, Reach, Summary};
@@ -14,13 +15,25 @@ const MAX_LISTED: usize = 20;
 
 /// Prints the list. `source_flags` are appended to each command.
 pub async fn list(
-    origin: Origin<'_>,
+    past: &Past,
+    cluster: Option<&Cluster>,
     prefix: &str,
     retention: Option<Duration>,
     source_flags: &str,
     format: Format,
 ) -> Outcome {
+    let origin = past.origin(cluster)?;
     let history = origin.history(prefix, None).await?;
+    let namespaces = format!("{prefix}namespaces/");
+    let is_namespace = |key: &[u8]| key.starts_with(namespaces.as_bytes());
+    if history.removals.is_empty()
+        && past.read(cluster, prefix, None, &is_namespace).await?.is_empty()
+    {
+        return fail(
+            FAILED,
+            format!("there is no Kubernetes cluster at {prefix}; check --etcd-prefix"),
+        );
+    }
     let reach = match origin {
         Origin::Cluster(cluster) => reach(cluster).await,
         Origin::Records(_) => Reach::Backup(retention),

@@ -17,7 +17,8 @@ use rusd_ctl::client::COMPACTED;
 use rusd_ctl::exit::{FAILED, Outcome, fail};
 use rusd_ctl::print::stderr_line;
 use rusd_gocompat::quote;
-use rusd_kube::{Encoding, encoding, metadata};
+use rusd_kube::kinds::Trait;
+use rusd_kube::{Encoding, Key, encoding, metadata};
 use std::time::Duration;
 
 /// The remedy for compacted history.
@@ -72,7 +73,7 @@ async fn replay_key<'a>(cluster: &Cluster, key: &'a [u8]) -> Outcome<(ObjectHist
                         history.step(kv);
                     }
                 };
-                replay::read_with_timeout(cluster, request, newest, REPLAY_TIMEOUT, step).await
+                replay::read(cluster, request, newest, REPLAY_TIMEOUT, step).await
             }
         };
         match end {
@@ -106,7 +107,7 @@ pub async fn in_records(
         cluster.current_revision(&KeyRange::one(&[key.to_vec()])?).await?;
         let now = cluster.read(&[key], 0).await?.pop().flatten();
         intact_later = now.as_ref().and_then(intact);
-        intent_later = now.and_then(|kv| rusd_kube::intent(&kv.value));
+        intent_later = now.as_ref().and_then(intent);
     }
     let mut revision = source.revision();
     let mut latest = None;
@@ -167,6 +168,13 @@ fn intact(kv: &KeyValue) -> Option<i64> {
     (kv.version > 0 && !is_marked(&kv.value)).then_some(kv.create_revision)
 }
 
+/// What an object asks for. Any update of an encrypted Secret or ConfigMap counts as a change.
+fn intent(kv: &KeyValue) -> Option<serde_json::Value> {
+    let is_data = || Key::infer(&kv.key, &kv.value).is_some_and(|key| key.has(Trait::Data));
+    let is_hidden = encoding(&kv.value) == Encoding::Encrypted && is_data();
+    rusd_kube::intent(&kv.value).or_else(|| is_hidden.then(|| quote(&kv.value).into()))
+}
+
 /// What matters of one key's changes.
 #[derive(Default)]
 struct ObjectHistory<'a> {
@@ -196,7 +204,7 @@ impl<'a> ObjectHistory<'a> {
         self.is_known = true;
         if self.intact.is_none() {
             self.intents.clear();
-        } else if let Some(intent) = rusd_kube::intent(&change.value) {
+        } else if let Some(intent) = intent(change) {
             self.add_intent(change.mod_revision, intent);
         }
         if was_intact && self.intact.is_none() {

@@ -118,7 +118,8 @@ pub async fn show(cluster: &Cluster, keys: &KeyRange, flags: &Flags) -> Outcome 
             start_revision: from,
             ..WatchCreateRequest::default()
         };
-        match replay::read(cluster, request, newest, |event| printer.event(event)).await {
+        let print = |event: &Event| printer.event(event);
+        match replay::read(cluster, request, newest, replay::IDLE_TIMEOUT, print).await {
             ReplayEnd::Complete => break,
             ReplayEnd::Compacted(revision) if revision > oldest => oldest = revision,
             ReplayEnd::Compacted(_) => return fail(FAILED, COMPACTED),

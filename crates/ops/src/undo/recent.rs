@@ -4,13 +4,11 @@ use super::accidents;
 use super::cli::KeyRange;
 use super::cluster::Cluster;
 use super::removals::Origin;
-use super::replay::{self, ReplayEnd};
+use super::replay;
 use super::target::{age, times};
-use rusd_client::pb::watch_create_request::FilterType;
-use rusd_client::pb::{Event, WatchCreateRequest};
+use rusd_client::pb::KeyValue;
 use rusd_ctl::args::Arg;
-use rusd_ctl::client::COMPACTED;
-use rusd_ctl::exit::{Exit, FAILED, Outcome, fail};
+use rusd_ctl::exit::{Exit, Outcome, fail};
 use rusd_ctl::native::USAGE_ERROR;
 use rusd_ctl::print::OutputBuffer;
 use rusd_gocompat::{format_duration, quote};
@@ -46,12 +44,15 @@ struct Deletions {
     earlier: Option<(u64, Deletion)>,
     /// The API server's prefix, if one of the keys seems to be an object's.
     etcd_prefix: Option<String>,
+    /// The revision after which they were read.
+    oldest: i64,
 }
 
 /// Prints the list, then fails, because nothing was restored.
 pub async fn show(cluster: &Cluster, keys: &KeyRange) -> Outcome {
-    let (Deletions { listed: deletions, earlier, etcd_prefix }, oldest) =
-        find(cluster, keys).await?;
+    let begin = |oldest| Deletions { oldest, ..Deletions::default() };
+    let (found, _) = replay::retained(cluster, keys, replay::DELETIONS, begin, add).await?;
+    let Deletions { listed: deletions, earlier, etcd_prefix, oldest } = found;
     let mut text = OutputBuffer::default();
     if oldest > 1 {
         text.line(format!("History before revision {oldest} is compacted; only backups have it."));
@@ -100,36 +101,12 @@ pub async fn show(cluster: &Cluster, keys: &KeyRange) -> Outcome {
     ))
 }
 
-/// Returns the deletions that can be undone, and the oldest retained revision.
-async fn find(cluster: &Cluster, keys: &KeyRange) -> Outcome<(Deletions, i64)> {
-    let newest = cluster.current_revision(keys).await?;
-    let (mut deletions, mut oldest) = (Deletions::default(), 1);
-    loop {
-        let request = WatchCreateRequest {
-            key: keys.key.clone(),
-            range_end: keys.end.clone(),
-            start_revision: oldest,
-            filters: vec![FilterType::Noput.into()],
-            ..WatchCreateRequest::default()
-        };
-        let on_event = |event: &Event| add(&mut deletions, event, oldest);
-        match replay::read(cluster, request, newest, on_event).await {
-            ReplayEnd::Complete | ReplayEnd::TimedOut => return Ok((deletions, oldest)),
-            // The next watch delivers the retained events again.
-            ReplayEnd::Compacted(revision) if revision > oldest => {
-                deletions = Deletions::default();
-                oldest = revision;
-            }
-            ReplayEnd::Compacted(_) => return fail(FAILED, COMPACTED),
-            ReplayEnd::Canceled(reason) => return fail(FAILED, reason),
-        }
-    }
-}
-
-fn add(found: &mut Deletions, event: &Event, oldest: i64) {
-    let Deletions { listed: deletions, earlier, etcd_prefix } = found;
+fn add(found: &mut Deletions, kv: &KeyValue) {
+    let Deletions { listed: deletions, earlier, etcd_prefix, oldest } = found;
     // The state before the oldest revision is gone.
-    let Some(kv) = event.kv.as_ref().filter(|kv| kv.mod_revision > oldest) else { return };
+    if kv.mod_revision <= *oldest {
+        return;
+    }
     if etcd_prefix.is_none() {
         *etcd_prefix = Key::infer(&kv.key, &[]).map(|key| key.prefix.into());
     }

@@ -6,9 +6,9 @@ use super::cli::KeyRange;
 use super::cluster::Cluster;
 use super::deletion::{REPLAY_TIMEOUT, USE_A_BACKUP};
 use super::records::{RecordSink, RecordSource};
-use super::replay::{self, ReplayEnd};
+use super::replay;
 use super::target;
-use rusd_client::pb::{Event, KeyValue, WatchCreateRequest};
+use rusd_client::pb::KeyValue;
 use rusd_ctl::args::Arg;
 use rusd_ctl::client::COMPACTED;
 use rusd_ctl::exit::{FAILED, Outcome, fail};
@@ -79,31 +79,14 @@ impl Origin<'_> {
 
 async fn watch(cluster: &Cluster, prefix: &str) -> Outcome<History> {
     let keys = KeyRange::prefixed(prefix.as_bytes());
-    let newest = cluster.current_revision(&keys).await?;
     let times = target::clock(cluster).await;
-    let mut oldest = 1;
-    loop {
-        let mut history = History::new(prefix, oldest, MAX_REMOVALS, times.clone());
-        let request = WatchCreateRequest {
-            key: keys.key.clone(),
-            range_end: keys.end.clone(),
-            start_revision: oldest,
-            ..WatchCreateRequest::default()
-        };
-        let add = |event: &Event| {
-            if let Some(kv) = &event.kv {
-                history.add(&kv.key, kv.mod_revision, (kv.version > 0).then_some(&kv.value));
-            }
-        };
-        match replay::read_with_timeout(cluster, request, newest, REPLAY_TIMEOUT, add).await {
-            ReplayEnd::Complete => return Ok(history),
-            ReplayEnd::Compacted(revision) if revision > oldest => oldest = revision,
-            ReplayEnd::Compacted(_) => return fail(FAILED, COMPACTED),
-            ReplayEnd::Canceled(reason) => return fail(FAILED, reason),
-            ReplayEnd::TimedOut => {
-                return fail(FAILED, "timed out reading the history; raise --command-timeout");
-            }
-        }
+    let begin = |oldest| History::new(prefix, oldest, MAX_REMOVALS, times.clone());
+    let add = |history: &mut History, kv: &KeyValue| {
+        history.add(&kv.key, kv.mod_revision, (kv.version > 0).then_some(&kv.value));
+    };
+    match replay::retained(cluster, &keys, (&[], REPLAY_TIMEOUT), begin, add).await? {
+        (history, true) => Ok(history),
+        _ => fail(FAILED, "timed out reading the history; raise --command-timeout"),
     }
 }
 

@@ -1,9 +1,12 @@
 //! Replays key history with a watch that starts at a past revision. This also reveals whether a
 //! transaction with a lost response was applied, even if its keys were deleted again.
 
+use super::cli::KeyRange;
 use super::cluster::Cluster;
-use rusd_client::pb::{Event, RangeRequest, WatchCreateRequest};
-use rusd_ctl::client::{RpcError, Watcher};
+use rusd_client::pb::watch_create_request::FilterType;
+use rusd_client::pb::{Event, KeyValue, RangeRequest, WatchCreateRequest};
+use rusd_ctl::client::{COMPACTED, RpcError, Watcher};
+use rusd_ctl::exit::{FAILED, Outcome, fail};
 use std::time::Duration;
 use tokio::time::{Instant, timeout};
 
@@ -11,7 +14,9 @@ use tokio::time::{Instant, timeout};
 const PROGRESS_REQUEST_DELAY: Duration = Duration::from_millis(200);
 /// Gives up after this long without an event or confirmation of the end. `--command-timeout` can
 /// extend it.
-const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
+pub const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
+/// For [`retained`]: only deletions. Old servers do not confirm the end of those.
+pub const DELETIONS: (&[i32], Duration) = (&[FilterType::Noput as i32], IDLE_TIMEOUT);
 /// Before 3.5.8, etcd may send a progress notification ahead of pending events. So a second one is
 /// requested after a delay in which those would have arrived.
 const PROGRESS_CONFIRMATIONS: u32 = 2;
@@ -31,16 +36,6 @@ pub enum ReplayEnd {
 
 /// Passes all events of a watch up to revision `newest` to `on_event`.
 pub async fn read(
-    cluster: &Cluster,
-    request: WatchCreateRequest,
-    newest: i64,
-    on_event: impl FnMut(&Event),
-) -> ReplayEnd {
-    read_with_timeout(cluster, request, newest, IDLE_TIMEOUT, on_event).await
-}
-
-/// Like [`read`], with another idle timeout.
-pub async fn read_with_timeout(
     cluster: &Cluster,
     request: WatchCreateRequest,
     newest: i64,
@@ -86,6 +81,36 @@ pub async fn read_with_timeout(
     ReplayEnd::TimedOut
 }
 
+/// Replays the retained history of a range into a state, which `begin` makes for the oldest
+/// revision. A compaction meanwhile makes it begin again. Also returns whether the end is certain.
+pub async fn retained<T>(
+    cluster: &Cluster,
+    keys: &KeyRange,
+    (filters, idle_timeout): (&[i32], Duration),
+    begin: impl Fn(i64) -> T,
+    add: impl Fn(&mut T, &KeyValue),
+) -> Outcome<(T, bool)> {
+    let newest = cluster.current_revision(keys).await?;
+    let mut oldest = 1;
+    loop {
+        let mut state = begin(oldest);
+        let request = WatchCreateRequest {
+            key: keys.key.clone(),
+            range_end: keys.end.clone(),
+            start_revision: oldest,
+            filters: filters.to_vec(),
+            ..WatchCreateRequest::default()
+        };
+        let on_event = |event: &Event| event.kv.iter().for_each(|kv| add(&mut state, kv));
+        match read(cluster, request, newest, idle_timeout, on_event).await {
+            ReplayEnd::Compacted(revision) if revision > oldest => oldest = revision,
+            ReplayEnd::Compacted(_) => return fail(FAILED, COMPACTED),
+            ReplayEnd::Canceled(reason) => return fail(FAILED, reason),
+            end => return Ok((state, end == ReplayEnd::Complete)),
+        }
+    }
+}
+
 /// Replays all changes after `revision` in the range that spans `keys`. Returns whether the history
 /// was complete; if not, it is compacted or unreadable.
 pub async fn since(
@@ -113,5 +138,5 @@ pub async fn since(
         start_revision: revision + 1,
         ..WatchCreateRequest::default()
     };
-    Ok(read(cluster, request, newest, on_event).await == ReplayEnd::Complete)
+    Ok(read(cluster, request, newest, IDLE_TIMEOUT, on_event).await == ReplayEnd::Complete)
 }

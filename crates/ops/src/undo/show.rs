@@ -137,8 +137,8 @@ fn lines(plan: &Plan, keys: &KeyRange, source: &str, text: &mut OutputBuffer) {
 fn notes(plan: &Plan, text: &mut OutputBuffer) {
     if plan.skipped > 0 {
         text.line(format!(
-            "Skipped because their leases have expired: {}. --with-expired restores them \
-             without a lease,\nso they never expire.",
+            "Skipped because they come from another cluster, or their leases have expired: {}.\n\
+             --with-expired restores them without a lease, so they never expire.",
             plan.skipped
         ));
     }
@@ -159,8 +159,8 @@ fn notes(plan: &Plan, text: &mut OutputBuffer) {
     }
     if plan.expired > 0 {
         text.line(format!(
-            "{} of them had leases that have expired. They are restored without a lease, so \
-             they\nnever expire.",
+            "{} of them had leases that have expired, or are another cluster's. They are\n\
+             restored without a lease, so they never expire.",
             plan.expired
         ));
     }

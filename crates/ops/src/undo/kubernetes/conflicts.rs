@@ -7,11 +7,10 @@ use super::live;
 use super::object::{DEFINITIONS, Object, items, string};
 use super::request::Request;
 use crate::undo::cluster::Cluster;
-use rusd_ctl::args::text;
 use rusd_ctl::exit::Outcome;
-use rusd_kube::Key;
+use rusd_kube::{Key, encryption};
 use serde_json::Value;
-use std::collections::{BTreeSet, HashMap, HashSet};
+use std::collections::{BTreeSet, HashMap};
 
 /// The current state of whatever the selected objects need.
 #[derive(Default)]
@@ -22,8 +21,11 @@ pub struct Surroundings {
     holders: HashMap<String, Vec<String>>,
     /// The versions of each custom resource; `None` if they are not known.
     versions: HashMap<String, Option<Vec<Value>>>,
-    /// Encryption keys that seem to have been rotated out.
-    retired_keys: HashSet<String>,
+    /// The encryption of each resource's newest value, which is how the API server writes now.
+    encryptions: HashMap<String, Option<String>>,
+    /// Whether an API server has started since the deletion, perhaps with other keys.
+    has_restarted: bool,
+    checks_encryption: bool,
 }
 
 impl Surroundings {
@@ -59,17 +61,33 @@ impl Surroundings {
         }
         if selected().any(|object| object.is(&["services"])) {
             live::scan(cluster, &format!("{prefix}services/specs/"), |kv| {
-                if let Some(service) = Object::parse(prefix, kv) {
+                // An encrypted one can have taken an address only if it was written since.
+                let is_rival = |service: &Object| {
+                    !service.is_encrypted()
+                        || (service.kv.mod_revision > graph.revision
+                            && !selected().any(|own| own.kv.key == service.kv.key))
+                };
+                if let Some(service) = Object::parse(prefix, kv).filter(is_rival) {
                     for address in addresses(&service) {
                         found.holders.entry(address).or_default().push(service.to_string());
                     }
                 }
-                true
             })
             .await?;
         }
-        if !request.with_old_encryption && request.output.is_none() {
-            found.retired_keys = retired_keys(cluster, graph, prefix).await?;
+        found.checks_encryption = !request.with_old_encryption && request.output.is_none();
+        if let Some(cluster) = cluster.filter(|_| found.checks_encryption) {
+            let keys = selected().filter_map(|object| Key::parse(prefix, &object.kv.key));
+            for directory in BTreeSet::from_iter(keys.map(|key| key.directory).chain(["secrets"])) {
+                if let Some(newest) = live::newest(cluster, prefix, directory).await? {
+                    found.encryptions.insert(newest.resource, encryption(&newest.kv.value));
+                }
+            }
+            // An API server deletes its lease when it starts.
+            live::scan(Some(cluster), &format!("{prefix}masterleases/"), |kv| {
+                found.has_restarted |= kv.create_revision > graph.revision;
+            })
+            .await?;
         }
         Ok(found)
     }
@@ -100,14 +118,10 @@ impl Surroundings {
     }
 
     /// Why the API server could not read the object. One such object fails every list of its kind.
-    pub fn unreadable(&self, object: &Object) -> Option<String> {
-        if let Some(key) = encryption_key(&object.kv.value)
-            && self.retired_keys.contains(&key)
-        {
-            return Some(format!(
-                "it is encrypted with {key}, which is no longer in use. If the API servers still \
-                 have that key, add --with-old-encryption"
-            ));
+    pub fn unreadable(&self, object: &Object, now: Option<&Object>) -> Option<String> {
+        if let Some(problem) = self.encryption_problem(object, now) {
+            let remedy = "If the API servers can still read it, add --with-old-encryption";
+            return Some(format!("{problem}. {remedy}"));
         }
         let name = &object.resource;
         let version = object.api_version.split_once('/').map(|(_, version)| version);
@@ -120,6 +134,29 @@ impl Surroundings {
                 Some(format!("its CustomResourceDefinition {name} lacks the version {version}"))
             }
             _ => None,
+        }
+    }
+
+    /// Why an old value may not be in the encryption that its resource uses now.
+    fn encryption_problem(&self, object: &Object, now: Option<&Object>) -> Option<String> {
+        let own = encryption(&object.kv.value);
+        let is_as_now = own.is_some() && now.is_some_and(|now| encryption(&now.kv.value) == own);
+        if !self.checks_encryption || is_as_now {
+            return None;
+        }
+        let Some(own) = own else { return Some("its value does not name its key".into()) };
+        let stored = match object.is_encrypted() {
+            true => format!("it is encrypted with {own}, which"),
+            false => "it is stored without encryption, which".into(),
+        };
+        // A cluster that encrypts anything begins with its Secrets.
+        let may_encrypt = object.is_encrypted()
+            || object.is(&["secrets"])
+            || self.encryptions.values().any(|used| used.as_ref() != Some(&own));
+        match self.encryptions.get(&object.resource) {
+            Some(used) => (*used != Some(own)).then(|| format!("{stored} is no longer in use")),
+            None => (self.has_restarted && may_encrypt)
+                .then(|| format!("{stored} an API server that has started since may reject")),
         }
     }
 
@@ -187,6 +224,9 @@ fn addresses(object: &Object) -> BTreeSet<String> {
     if !object.is(&["services"]) {
         return BTreeSet::new();
     }
+    if object.is_encrypted() {
+        return ["perhaps its encrypted address".into()].into();
+    }
     let spec = &object.decode()["spec"];
     let ports = items(&spec["ports"]).iter().map(|port| &port["nodePort"]);
     let single = [&spec["clusterIP"], &spec["healthCheckNodePort"]];
@@ -200,40 +240,4 @@ pub fn address(field: &Value) -> Option<String> {
         Value::Number(port) if *field != 0 => Some(format!("node port {port}")),
         _ => None,
     }
-}
-
-/// The provider and the key's name, such as `aescbc:v1:key1`.
-fn encryption_key(value: &[u8]) -> Option<String> {
-    let parts = value.strip_prefix(b"k8s:enc:")?.split(|byte| *byte == b':');
-    Some(parts.take(3).map(text).collect::<Vec<_>>().join(":"))
-}
-
-/// The keys that no object of the same kind uses now, although some were written since.
-async fn retired_keys(
-    cluster: Option<&Cluster>,
-    graph: &Graph,
-    prefix: &str,
-) -> Outcome<HashSet<String>> {
-    let mut by_directory: HashMap<&str, HashSet<String>> = HashMap::new();
-    for kv in graph.selected.iter().map(|index| &graph.objects[*index].kv) {
-        if let (Some(name), Some(key)) = (encryption_key(&kv.value), Key::parse(prefix, &kv.key)) {
-            by_directory.entry(key.directory).or_default().insert(name);
-        }
-    }
-    let mut retired = HashSet::new();
-    for (directory, mut unused) in by_directory {
-        let mut is_rotated = false;
-        live::scan(cluster, &format!("{prefix}{directory}/"), |kv| {
-            is_rotated |= kv.mod_revision > graph.revision;
-            if let Some(name) = encryption_key(&kv.value) {
-                unused.remove(&name);
-            }
-            !unused.is_empty()
-        })
-        .await?;
-        if is_rotated {
-            retired.extend(unused);
-        }
-    }
-    Ok(retired)
 }

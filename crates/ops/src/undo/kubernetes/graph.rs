@@ -1,7 +1,7 @@
 //! The objects as they were before the deletion, what each depends on, and which are selected.
 
 use super::live;
-use super::object::{Object, OwnerReference, plural};
+use super::object::{Object, OwnerReference};
 use super::request::{Request, excludes};
 use super::scope::Scope;
 use crate::undo::cluster::Cluster;
@@ -11,6 +11,7 @@ use rusd_ctl::args::text;
 use rusd_ctl::exit::{FAILED, Outcome, fail};
 use rusd_ctl::native::USAGE_ERROR;
 use rusd_kube::Key;
+use rusd_kube::kinds::plural;
 use std::collections::{HashMap, HashSet};
 use std::time::Duration;
 

@@ -1,8 +1,10 @@
 //! Whether the restored objects work: which workloads are ready, and what needs a person.
 
-use super::object::{Object, WORKLOADS};
+use super::graph::Graph;
+use super::object::Object;
 use super::plan::{Action, Plan};
 use rusd_kube::has_condition;
+use rusd_kube::kinds::Trait;
 use serde::Serialize;
 use std::collections::BTreeSet;
 
@@ -26,7 +28,18 @@ impl Health {
             let has_run = was_gone && old.destructive_finalizers().next().is_some();
             let problem = if has_run || finalized.contains(&index) {
                 Some(finalizer_warning(old, None))
-            } else if has_failed(now) && !has_failed(old) {
+            } else if was_gone && now.kv.value == old.kv.value && may_be_uninstalling(plan, old) {
+                let advice =
+                    "If `helm status` says uninstalling, run `helm rollback` to this revision";
+                Some(format!("encryption hides whether Helm had begun to uninstall it. {advice}"))
+            } else if was_gone && let Some(record) = lost_record(plan, old) {
+                Some(format!(
+                    "its Helm release is gone. Restore that with --object=secret/{}",
+                    record.name
+                ))
+            } else if has_failed(now)
+                && !(has_failed(old) && rusd_kube::has_finished(&old.decode()))
+            {
                 Some("it has failed".into())
             } else {
                 plan.surroundings.lost_volume(now)
@@ -56,6 +69,29 @@ pub fn finalizer_warning(old: &Object, now: Option<&Object>) -> String {
     )
 }
 
+/// Whether it is the encrypted, newest record of a Helm release, in an uncertain state. Helm saves
+/// it twice to deploy it, and again before each hook, also those of an uninstall.
+fn may_be_uninstalling(plan: &Plan<'_>, record: &Object) -> bool {
+    let Graph { objects, root, .. } = plan.graph;
+    let newest = || objects.iter().rfind(|other| other.record_of == record.record_of);
+    record.record_of.is_some()
+        && record.is_encrypted()
+        && record.kv.version > 2
+        && !objects[*root].is(&["namespaces"])
+        && newest().is_some_and(|newest| newest.kv == record.kv)
+}
+
+/// The newest record of an object's Helm release, if encryption has kept all out of the accident.
+fn lost_record<'a>(plan: &Plan<'a>, object: &Object) -> Option<&'a Object> {
+    let own = object.release.as_ref().filter(|_| plan.has_hidden_references)?;
+    let objects = &plan.graph.objects;
+    let is_record = |index: &usize| objects[*index].record_of.as_ref() == Some(own);
+    let mut records = (0..objects.len()).filter(is_record);
+    let is_lost =
+        records.clone().all(|index| objects[index].is_encrypted() && plan.current(index).is_none());
+    records.next_back().filter(|_| is_lost).map(|index| &objects[index])
+}
+
 fn has_failed(object: &Object) -> bool {
     match &object.resource[..] {
         "jobs" => has_condition(&object.decode(), &["Failed", "FailureTarget"]),
@@ -66,7 +102,7 @@ fn has_failed(object: &Object) -> bool {
 
 /// `None` unless it is a workload in its own right that should be running.
 fn is_ready(object: &Object) -> Option<bool> {
-    if !object.is(WORKLOADS) || object.is_derived() || object.is(&["cronjobs"]) {
+    if !object.has(Trait::Workload) || object.is_derived() || object.is(&["cronjobs"]) {
         return None;
     }
     let fields = object.decode();

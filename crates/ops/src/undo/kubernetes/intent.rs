@@ -1,45 +1,12 @@
 //! Separates what people have asked for from what Kubernetes has observed. Observations are void
 //! after a deletion: the containers are gone, and the node's room and devices are given away.
 
-use super::object::{Object, items};
-use rusd_kube::{Error, Replacement, has_finished, replace};
+use super::object::{Object, items, string};
+use rusd_kube::kinds::Trait;
+use rusd_kube::{Error, Replacement, TEMPLATE_GENERATION, has_finished, is_counter, replace};
 use serde_json::Value;
 
-/// Resources whose controllers compute the whole status again, except for `REMEMBERED`.
-const OBSERVED: &[&str] = &[
-    "daemonsets",
-    "deployments",
-    "ingresses",
-    "jobs",
-    "poddisruptionbudgets",
-    "pods",
-    "replicasets",
-    "replicationcontrollers",
-    "resourceclaims",
-    "services",
-    "statefulsets",
-];
-/// What only the object knows: the names of revisions, and a Job's progress.
-const REMEMBERED: &[&str] = &[
-    "/status/collisionCount",
-    "/status/completedIndexes",
-    "/status/currentRevision",
-    "/status/failed",
-    "/status/failedIndexes",
-    "/status/qosClass",
-    "/status/succeeded",
-    "/status/uncountedTerminatedPods",
-];
-/// Resources in whose spec Kubernetes records what it has done.
-const IRREVERSIBLE: &[&str] = &[
-    "jobs",
-    "namespaces",
-    "nodes",
-    "persistentvolumeclaims",
-    "persistentvolumes",
-    "pods",
-    "resourceclaims",
-];
+pub const UNKNOWN_KIND: &str = "this release of rusd does not know its kind";
 
 /// The value with which a deleted object returns.
 pub fn fresh(object: &Object) -> Result<Vec<u8>, Error> {
@@ -48,16 +15,16 @@ pub fn fresh(object: &Object) -> Result<Vec<u8>, Error> {
     if is_erased_on_release(object) {
         return replace(old, "/spec/persistentVolumeReclaimPolicy", Replacement::Text("Retain"));
     }
-    if !object.is(OBSERVED) || object.is_encrypted() {
-        return Ok(old.clone());
-    }
+    let mut traits = object.row.iter().flat_map(|row| row.traits);
+    let observed = traits.find(|it| matches!(it, Trait::Observed(_)) && !object.is_encrypted());
+    let Some(Trait::Observed(kept)) = observed else { return Ok(old.clone()) };
     let fields = rusd_kube::decode(old)?;
     if has_finished(&fields) {
         return Ok(old.clone());
     }
     let mut value = replace(old, "/status", Replacement::Nothing)?;
-    for path in REMEMBERED.iter().filter(|path| fields.pointer(path).is_some()) {
-        value = replace(&value, path, Replacement::From(old))?;
+    for name in kept.iter().filter(|name| fields["status"].get(name).is_some()) {
+        value = replace(&value, &format!("/status/{name}"), Replacement::From(old))?;
     }
     if object.is(&["pods"]) {
         value = replace(&value, "/status/phase", Replacement::Text("Pending"))?;
@@ -92,9 +59,11 @@ pub fn differs(old: &Object, now: &Object) -> bool {
 /// Why an object can't be reverted in the store, where nothing validates the change.
 pub fn irreversible(old: &Object, now: &Object) -> Option<&'static str> {
     let versions = |object: &Object| object.decode()["status"]["storedVersions"].clone();
-    if old.is(IRREVERSIBLE) || now.decode()["immutable"] == true {
+    if old.row.is_none() && !old.is_custom() {
+        Some(UNKNOWN_KIND)
+    } else if old.has(Trait::Irreversible) || now.decode()["immutable"] == true {
         Some("Kubernetes does not allow every change of it")
-    } else if old.is_encrypted() && old.is(&["secrets", "configmaps"]) {
+    } else if old.is_encrypted() && old.has(Trait::Data) {
         None
     } else if old.api_version != now.api_version || versions(old) != versions(now) {
         Some("its stored version has changed")
@@ -108,6 +77,17 @@ pub fn reverted(old: &Object, now: &Object) -> Result<Vec<u8>, Error> {
     let mut value = old.kv.value.clone();
     for path in ["/status", "/metadata/finalizers", "/metadata/ownerReferences"] {
         value = replace(&value, path, Replacement::From(&now.kv.value))?;
+    }
+    let [mut annotations, mut counters] = [old, now].map(|object| {
+        object.decode()["metadata"]["annotations"].as_object().cloned().unwrap_or_default()
+    });
+    counters.retain(|name, _| is_counter(name));
+    if let Some(number) = counters.get_mut(TEMPLATE_GENERATION) {
+        *number = string(number).parse().unwrap_or(0i64).saturating_add(1).to_string().into();
+    }
+    if !counters.is_empty() {
+        annotations.extend(counters);
+        value = replace(&value, "/metadata/annotations", Replacement::Texts(&annotations))?;
     }
     next_generation(value, now)
 }

@@ -4,6 +4,7 @@ use super::object::Object;
 use crate::undo::cli::KeyRange;
 use crate::undo::cluster::{Cluster, DEFAULT_MAX_TXN_OPS, Pages};
 use crate::undo::deletion::is_marked;
+use crate::undo::removals::BATCH_VALUES;
 use crate::undo::write::read_current;
 use rusd_client::pb::{KeyValue, RangeRequest};
 use rusd_ctl::exit::Outcome;
@@ -31,6 +32,22 @@ pub async fn read(
         }
     }
     Ok(found)
+}
+
+/// The object of a directory that was written last.
+pub async fn newest(cluster: &Cluster, prefix: &str, directory: &str) -> Outcome<Option<Object>> {
+    let keys = KeyRange::prefixed(format!("{prefix}{directory}/").as_bytes());
+    let mut pages = Pages::new(cluster, &keys, 0);
+    let mut newest = BTreeSet::new();
+    while pages.peek().await?.is_some() {
+        newest.extend(pages.take().map(|kv| (kv.mod_revision, kv.key)));
+        // Several are read, because some may be deleted meanwhile.
+        if newest.len() > BATCH_VALUES {
+            newest.pop_first();
+        }
+    }
+    let found = read(Some(cluster), prefix, &newest.into_iter().map(|it| it.1).collect()).await?;
+    Ok(found.into_values().max_by_key(|object| object.kv.mod_revision))
 }
 
 pub fn may_be_marked(kv: &KeyValue) -> bool {
@@ -88,11 +105,11 @@ async fn visit_all(
     Ok(())
 }
 
-/// Passes the keys with a prefix to `visit`, until it returns false.
+/// Passes the keys with a prefix to `visit`.
 pub async fn scan(
     cluster: Option<&Cluster>,
     prefix: &str,
-    mut visit: impl FnMut(KeyValue) -> bool,
+    mut visit: impl FnMut(KeyValue),
 ) -> Outcome {
     let Some(cluster) = cluster else { return Ok(()) };
     let KeyRange { key, end, .. } = KeyRange::prefixed(prefix.as_bytes());
@@ -102,7 +119,8 @@ pub async fn scan(
         let page = cluster.client.range(request.clone(), cluster.settings.deadline()).await?;
         let Some(last) = page.kvs.last() else { return Ok(()) };
         request.key = [&last.key[..], &[0]].concat();
-        if !page.kvs.into_iter().all(&mut visit) || !page.more {
+        page.kvs.into_iter().for_each(&mut visit);
+        if !page.more {
             return Ok(());
         }
     }

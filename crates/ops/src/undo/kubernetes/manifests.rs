@@ -6,6 +6,7 @@ use super::object::{ACCOUNT_UID, Object, items};
 use super::plan::{Action, Plan};
 use super::uid::JOB_LABELS;
 use rusd_ctl::exit::{FAILED, Outcome, fail};
+use rusd_kube::kinds::Trait;
 use serde_json::Value;
 use std::fs::Permissions;
 use std::io::{self, Write};
@@ -90,7 +91,7 @@ fn rank(object: &Object) -> u8 {
         "serviceaccounts" | "services" | "roles" => 1,
         "resourcequotas" => 5,
         _ if object.is_custom() => 4,
-        _ if object.is_controller() || object.is(&["pods"]) => 3,
+        _ if object.has(Trait::Owner) || object.is(&["pods"]) => 3,
         _ => 2,
     }
 }

@@ -66,8 +66,8 @@ pub async fn run(mut call: Invocation, open: OpenRecords, find: FindLocal) -> Ou
     let key = root.as_deref().map(str::as_bytes);
     let mut past = Past::open(&call.flags, open, cluster, key, request.confirmation).await?;
     if request.is_list() {
-        let origin = past.origin(cluster)?;
-        return accidents::list(origin, &request.prefix, retention, &source_flags, format).await;
+        let prefix = &request.prefix;
+        return accidents::list(&past, cluster, prefix, retention, &source_flags, format).await;
     }
     let scope = Scope::read(&mut past, cluster, &request, root).await?;
     let graph = Graph::read(&past, cluster, &request, scope).await?;

@@ -1,48 +1,28 @@
 //! A stored Kubernetes object: its metadata, and what is special about its kind.
 
 use rusd_client::pb::KeyValue;
+use rusd_kube::accidents::release_of;
+use rusd_kube::kinds::{Kind, Trait};
 use rusd_kube::{Encoding, Key};
 use serde_json::Value;
 use std::fmt;
 
 pub use rusd_kube::{items, string};
 
-/// The resources that run programs.
-pub const WORKLOADS: &[&str] = &[
-    "cronjobs",
-    "daemonsets",
-    "deployments",
-    "jobs",
-    "pods",
-    "replicasets",
-    "replicationcontrollers",
-    "statefulsets",
-];
 /// The directory of CustomResourceDefinitions.
 pub const DEFINITIONS: &str = "apiextensions.k8s.io/customresourcedefinitions";
 /// The annotation that ties a token Secret to its ServiceAccount.
 pub const ACCOUNT_UID: &str = "kubernetes.io/service-account.uid";
 /// The annotation of a ConfigMap or Endpoints that serves as a leader lease.
 const LEADER: &str = "control-plane.alpha.kubernetes.io/leader";
-/// The kinds whose built-in controllers create dependents and replace those that are missing.
-const CONTROLLERS: &[&str] = &[
-    "CronJob",
-    "DaemonSet",
-    "Deployment",
-    "Endpoints",
-    "Job",
-    "Node",
-    "ReplicaSet",
-    "ReplicationController",
-    "Service",
-    "StatefulSet",
-];
 
 /// Of an encrypted or damaged object, only what its key says is known.
 pub struct Object {
     pub kv: KeyValue,
     /// The plural, followed by the group if the key has one: `pods`, `widgets.example.com`.
     pub resource: String,
+    /// Its row in the table of built-in kinds.
+    pub row: Option<&'static Kind>,
     pub namespace: Option<String>,
     pub name: String,
     pub kind: String,
@@ -51,6 +31,9 @@ pub struct Object {
     pub references: Vec<OwnerReference>,
     /// The ServiceAccount of a token Secret.
     pub account_uid: String,
+    /// The Helm release that it belongs to, and the one that it is a record of: `NAMESPACE/NAME`.
+    pub release: Option<String>,
+    pub record_of: Option<String>,
     pub finalizers: Vec<String>,
     pub is_terminating: bool,
     pub is_leader_lease: bool,
@@ -83,8 +66,13 @@ impl Object {
             name: string(&owner["name"]).into(),
             is_controller: owner["controller"] == true,
         };
+        let helm = |field: &str| metadata["annotations"][format!("meta.helm.sh/{field}")].as_str();
+        let release = |(namespace, name)| format!("{namespace}/{name}");
         Some(Self {
+            release: helm("release-namespace").zip(helm("release-name")).map(release),
+            record_of: key.namespace.zip(release_of(&key)).map(release),
             kind: kind.into(),
+            row: Kind::at(key.directory),
             namespace: key.namespace.map(String::from),
             name: key.name.into(),
             api_version: string(&head["apiVersion"]).into(),
@@ -118,8 +106,8 @@ impl Object {
         })
     }
 
-    pub fn is_controller(&self) -> bool {
-        CONTROLLERS.contains(&&self.kind[..])
+    pub fn has(&self, wanted: Trait) -> bool {
+        self.row.is_some_and(|row| row.traits.contains(&wanted))
     }
 
     pub fn destructive_finalizers(&self) -> impl Iterator<Item = &str> {
@@ -146,10 +134,11 @@ impl Object {
 
     /// Whether a built-in controller has derived it from its owner.
     pub fn is_derived(&self) -> bool {
-        let derives =
-            |owner: &OwnerReference| owner.is_controller && CONTROLLERS.contains(&&owner.kind[..]);
-        self.is(&["pods", "replicasets", "controllerrevisions", "endpointslices", "jobs"])
-            && self.references.iter().any(derives)
+        let derives = |owner: &OwnerReference| {
+            let kind = Kind::named(&owner.kind.to_lowercase()).filter(|_| owner.is_controller);
+            kind.is_some_and(|kind| kind.traits.contains(&Trait::Owner))
+        };
+        self.has(Trait::Derived) && self.references.iter().any(derives)
     }
 
     /// Whether its controller deletes and replaces it as a matter of routine.
@@ -175,15 +164,5 @@ impl fmt::Display for Object {
             Some(namespace) => write!(formatter, "{} {namespace}/{}", self.kind, self.name),
             None => write!(formatter, "{} {}", self.kind, self.name),
         }
-    }
-}
-
-/// The regular plural of a lower-case kind. A plural is returned unchanged.
-pub fn plural(name: &str) -> String {
-    match name.strip_suffix('y') {
-        Some(stem) if !stem.ends_with(['a', 'e', 'o']) => format!("{stem}ies"),
-        _ if name.ends_with("ss") => format!("{name}es"),
-        _ if name.ends_with('s') => name.into(),
-        _ => format!("{name}s"),
     }
 }

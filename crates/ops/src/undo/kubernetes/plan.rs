@@ -7,6 +7,7 @@ use super::request::{Request, excludes};
 use super::{intent, live, uid};
 use crate::undo::cluster::Cluster;
 use rusd_ctl::exit::{FAILED, Outcome, fail};
+use rusd_kube::kinds::{Policy, Trait};
 use serde::Serialize;
 use std::collections::{BTreeSet, HashMap, HashSet};
 use std::fmt;
@@ -204,7 +205,7 @@ impl<'a> Plan<'a> {
         for index in [root].into_iter().chain(selected) {
             let old = &objects[*index];
             let is_marked = if index == root {
-                self.request.is_terminating
+                self.request.is_terminating.or(old.has(Trait::Data).then_some(false))
             } else {
                 Some(self.is_root_terminating())
             };
@@ -259,6 +260,31 @@ impl<'a> Plan<'a> {
         }
     }
 
+    /// Why the table of kinds keeps a deleted object out, and whether the command fails for it.
+    fn refusal(&self, index: usize) -> Option<(Action, String)> {
+        let object = &self.graph.objects[index];
+        let is_root = index == self.graph.root;
+        let action = if is_root { Action::Blocked } else { Action::Skip };
+        let reason = match object.row.map(|row| row.policy) {
+            None if object.is_custom() || self.request.output.is_some() => return None,
+            None => {
+                let reason = format!("{}. Apply a manifest from --output", intent::UNKNOWN_KIND);
+                return Some((Action::Blocked, reason));
+            }
+            Some(Policy::Controller(program)) => {
+                format!("it is left to {program}, which may need a restart to create it again")
+            }
+            Some(Policy::Named) if !is_root || self.request.object.is_none() => {
+                "it would take effect again, so it is restored only with --object".into()
+            }
+            _ if object.has(Trait::Allocated) && object.is_encrypted() => {
+                "it is encrypted, so its node or devices cannot be released".into()
+            }
+            _ => return None,
+        };
+        Some((action, reason))
+    }
+
     fn compare(&mut self, index: usize) {
         let object = &self.graph.objects[index];
         if self.same(index).is_none_or(|now| now.is_terminating)
@@ -270,6 +296,12 @@ impl<'a> Plan<'a> {
                 self.decide(index, Action::Skip, reason);
             }
             return;
+        }
+        if self.current(index).is_none()
+            && let Some((action, reason)) = self.refusal(index)
+        {
+            self.omitted.insert(index);
+            return self.decide(index, action, reason);
         }
         if let Some(now) = self.changed(index) {
             if let Some(why) =
@@ -392,7 +424,7 @@ impl<'a> Plan<'a> {
         let object = &self.graph.objects[index];
         let writes = self.request.output.is_none();
         let is_gone = self.current(index).is_none();
-        if let Some(reason) = self.surroundings.unreadable(object) {
+        if let Some(reason) = self.surroundings.unreadable(object, self.current(index)) {
             self.decide(index, Action::Blocked, reason);
         } else if writes && let Some(reason) = self.hazard(index) {
             self.decide(index, Action::Blocked, reason);

@@ -1,51 +1,21 @@
 //! The flags of a Kubernetes restore, and the key of the object that they name.
 
 use super::live;
-use super::object::{DEFINITIONS, Object, items, plural, string};
+use super::object::{DEFINITIONS, Object, items, string};
 use crate::undo::cli::KeyRange;
 use crate::undo::cluster::{Cluster, Pages};
 use crate::undo::plan::{Confirmation, RestoreOptions};
+use crate::undo::replay::{DELETIONS, retained};
+use rusd_client::pb::KeyValue;
 use rusd_ctl::Invocation;
 use rusd_ctl::args::{Arg, Flags, text};
-use rusd_ctl::exit::{FAILED, Outcome, fail};
+use rusd_ctl::exit::{Exit, FAILED, Outcome, fail};
 use rusd_ctl::native::USAGE_ERROR;
+use rusd_kube::kinds::{Kind, Trait, plural};
+use std::collections::BTreeSet;
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStringExt;
 use std::path::PathBuf;
-
-/// Built-in resources with a short name or an irregular directory, or whose name custom resources
-/// also use: the plural, the short name, and the directory if it is not the plural.
-const RESOURCES: &[(&str, &str, Option<&str>)] = &[
-    ("apiservices", "", Some("apiregistration.k8s.io/apiservices")),
-    ("configmaps", "cm", None),
-    ("cronjobs", "cj", None),
-    ("customresourcedefinitions", "crd", Some(DEFINITIONS)),
-    ("daemonsets", "ds", None),
-    ("deployments", "deploy", None),
-    ("endpoints", "ep", Some("services/endpoints")),
-    ("horizontalpodautoscalers", "hpa", None),
-    ("ingresses", "ing", Some("ingress")),
-    ("jobs", "", None),
-    ("limitranges", "limits", None),
-    ("namespaces", "ns", None),
-    ("networkpolicies", "netpol", None),
-    ("nodes", "no", Some("minions")),
-    ("persistentvolumeclaims", "pvc", None),
-    ("persistentvolumes", "pv", None),
-    ("poddisruptionbudgets", "pdb", None),
-    ("pods", "po", None),
-    ("priorityclasses", "pc", None),
-    ("replicasets", "rs", None),
-    ("replicationcontrollers", "rc", Some("controllers")),
-    ("resourcequotas", "quota", None),
-    ("rolebindings", "", None),
-    ("roles", "", None),
-    ("secrets", "", None),
-    ("serviceaccounts", "sa", None),
-    ("services", "svc", Some("services/specs")),
-    ("statefulsets", "sts", None),
-    ("storageclasses", "sc", None),
-];
 
 /// What the operator has asked for.
 pub struct Request {
@@ -194,9 +164,14 @@ impl Request {
     ) -> Outcome<Option<String>> {
         if let Some(cluster) = cluster {
             let keys = KeyRange::prefixed(format!("{}namespaces/", self.prefix).as_bytes());
-            let now = cluster.current_revision(&keys).await?;
-            if !has_prefix && Pages::new(cluster, &keys, now).peek().await?.is_none() {
-                self.detect_prefix(cluster).await?;
+            let now = cluster.current_revision(&keys).await.map_err(|error| {
+                let is_denied = !has_prefix && error.to_string().contains("permission denied");
+                let advice = "Give the API server's prefix with --etcd-prefix";
+                if is_denied { Exit::Error(FAILED, format!("{error}. {advice}")) } else { error }
+            })?;
+            let has_default = Pages::new(cluster, &keys, now).peek().await?.is_some();
+            if !has_prefix && (self.is_list() || !has_default) {
+                self.detect_prefix(cluster, has_default).await?;
             }
         }
         let path = match (&self.object, &self.namespace) {
@@ -211,22 +186,27 @@ impl Request {
         Ok(Some(format!("{}{path}", self.prefix)))
     }
 
-    /// Finds the prefix by a namespace that cannot be deleted.
-    async fn detect_prefix(&mut self, cluster: &Cluster) -> Outcome {
+    /// Finds the prefix by a namespace that only the deletion of a whole cluster removes.
+    async fn detect_prefix(&mut self, cluster: &Cluster, has_default: bool) -> Outcome {
         let keys = KeyRange::prefixed(b"/");
         let mut pages = Pages::new(cluster, &keys, 0);
-        let mut found = Vec::new();
+        let note = |found: &mut BTreeSet<String>, kv: &KeyValue| {
+            found.extend(kv.key.strip_suffix(b"/namespaces/kube-system").map(|it| text(it) + "/"));
+        };
         // A user who may not read all keys is left with the default.
+        let deleted = retained(cluster, &keys, DELETIONS, |_| BTreeSet::new(), note).await;
+        let (mut found, _) = deleted.unwrap_or_default();
+        found.extend(has_default.then(|| self.prefix.clone()));
         while let Ok(Some(kv)) = pages.peek().await {
-            found.extend(kv.key.strip_suffix(b"/namespaces/kube-system").map(text));
+            note(&mut found, kv);
             pages.take();
         }
-        if let [one, other, ..] = &found[..] {
+        if let [one, other, ..] = Vec::from_iter(&found)[..] {
             let message = "several Kubernetes clusters use this store; choose one with";
             return fail(FAILED, format!("{message} --etcd-prefix, such as {one} or {other}"));
         }
-        if let Some(prefix) = found.pop() {
-            self.prefix = prefix + "/";
+        if let Some(prefix) = found.pop_first() {
+            self.prefix = prefix;
         } else if self.is_list() {
             let message = "missing keys: give a key, a prefix such as --prefix=/config/, or \
                            --prefix= for all keys. No Kubernetes cluster was found in this store";
@@ -239,12 +219,13 @@ impl Request {
     async fn directory(&self, cluster: Option<&Cluster>, typed: &str) -> Outcome<String> {
         let (name, group) = typed.split_once('.').unwrap_or((typed, ""));
         let is_built_in = match group.strip_suffix(".k8s.io") {
-            Some("rbac.authorization" | "flowcontrol.apiserver") => true,
+            Some("rbac.authorization" | "flowcontrol.apiserver" | "internal.apiserver") => true,
             Some(rest) => !rest.contains('.') && rest != "autoscaling",
             None => !group.contains('.'),
         };
-        if is_built_in && let Some(directory) = built_in(name) {
-            return Ok(directory.into());
+        let kind = Kind::named(name).filter(|kind| !kind.traits.contains(&Trait::Optional));
+        if is_built_in && let Some(kind) = kind {
+            return Ok(kind.directory.into());
         }
         let mut found = Vec::new();
         live::scan(cluster, &format!("{}{DEFINITIONS}/", self.prefix), |kv| {
@@ -258,7 +239,6 @@ impl Request {
             {
                 found.push((string(&names["plural"]).to_owned(), own_group.to_owned()));
             }
-            true
         })
         .await?;
         match &found[..] {
@@ -288,10 +268,7 @@ pub fn excludes(pattern: &str, object: &Object) -> bool {
         && parts.all(|namespace| Some(namespace) == object.namespace.as_deref())
 }
 
-/// The directory of a resource in `RESOURCES`.
+/// The directory of a built-in resource.
 fn built_in(name: &str) -> Option<&'static str> {
-    let (resource, _, directory) = RESOURCES.iter().find(|(resource, short, _)| {
-        *resource == plural(name) || (!short.is_empty() && *short == name)
-    })?;
-    Some(directory.unwrap_or(resource))
+    Kind::named(name).map(|kind| kind.directory)
 }

@@ -25,28 +25,17 @@
 //! **The namespace controller** reads the Namespace again before each pass, and leaves an active
 //! one alone. A pass in progress cannot be stopped, so a terminating one is refused.
 
-use super::object::{Object, WORKLOADS};
+use super::object::Object;
 use super::plan::{Action, Plan};
 use super::{intent, uid};
 use rusd_client::pb::{Event, KeyValue};
 use rusd_ctl::exit::{FAILED, Outcome, fail};
+use rusd_kube::kinds::Trait;
 use std::collections::{HashMap, HashSet};
 
 /// The remedy whenever running controllers are in the way.
 pub const STOP: &str =
     "stop kube-controller-manager on every control plane node, and add --controllers-stopped";
-
-/// Resources whose UID is recorded in volumes, tokens or the infrastructure.
-const FIXED_UID: &[&str] = &[
-    "ingresses",
-    "namespaces",
-    "nodes",
-    "persistentvolumeclaims",
-    "persistentvolumes",
-    "serviceaccounts",
-    "services",
-    "volumesnapshots.snapshot.storage.k8s.io",
-];
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Stage {
@@ -120,9 +109,8 @@ impl<'a> Schedule<'a> {
         if plan.request.controllers_stopped {
             return self.check_finalizers();
         }
-        let is_opaque = |index: &usize| {
-            objects[*index].is_encrypted() && !objects[*index].is(&["secrets", "configmaps"])
-        };
+        let is_opaque =
+            |index: &usize| objects[*index].is_encrypted() && !objects[*index].has(Trait::Data);
         let awaits_collection = |index: &usize| {
             let is_lost = |owner: &usize| {
                 plan.restores(*owner) && plan.current(*owner).is_none() && !self.is_renewed(*owner)
@@ -151,8 +139,6 @@ impl<'a> Schedule<'a> {
     /// Nothing says which program runs a finalizer, so any that returns or regains its rights may.
     fn check_finalizers(&self) -> Outcome {
         let plan = self.plan;
-        let rights =
-            ["clusterrolebindings", "clusterroles", "rolebindings", "roles", "serviceaccounts"];
         let mut returning = plan
             .with(Action::Restore)
             .filter(|index| !plan.unmarks(*index))
@@ -162,8 +148,8 @@ impl<'a> Schedule<'a> {
             endangered.first().filter(|_| !plan.request.allows_finalizers)
             && let Some(controller) = returning
                 .clone()
-                .find(|it| it.is(WORKLOADS))
-                .or_else(|| returning.find(|it| it.is(&rights) || it.is_custom()))
+                .find(|it| it.has(Trait::Workload))
+                .or_else(|| returning.find(|it| it.has(Trait::Rights) || it.is_custom()))
         {
             let message = format!(
                 "{marked} is still Terminating, and the return of {controller} may run its \
@@ -236,7 +222,7 @@ impl<'a> Schedule<'a> {
         for index in plan.with(Action::Restore) {
             let object = &graph.objects[index];
             let old = object.uid.as_bytes();
-            let must_keep = object.is(FIXED_UID)
+            let must_keep = object.has(Trait::FixedUid)
                 || object.is_custom()
                 || plan.current(index).is_some()
                 || !uid::is_regular(old)
@@ -319,11 +305,12 @@ impl<'a> Schedule<'a> {
 /// What others use comes before what a controller acts on.
 fn rank(object: &Object) -> u8 {
     match object {
-        _ if object.is(FIXED_UID) => 0,
+        _ if object.has(Trait::FixedUid) => 0,
+        _ if object.is(&["volumesnapshots.snapshot.storage.k8s.io"]) => 0,
         _ if object.is_custom() => 3,
         // A Deployment would create its current ReplicaSet again, but not an old one.
         _ if object.is(&["replicasets"]) && object.decode()["spec"]["replicas"] == 0 => 3,
-        _ if object.is_controller() || object.is(&["pods"]) => 2,
+        _ if object.has(Trait::Owner) || object.is(&["pods"]) => 2,
         _ => 1,
     }
 }

@@ -10,6 +10,7 @@ use rusd_client::pb::KeyValue;
 use rusd_ctl::args::Arg;
 use rusd_ctl::exit::{FAILED, Outcome, fail};
 use rusd_kube::accidents::{History, Reach, Removal, undo_command};
+use rusd_kube::kinds::Trait;
 use rusd_kube::{Encoding, Key, encoding};
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 
@@ -115,10 +116,10 @@ impl Scope {
     /// Secrets and ConfigMaps are hardly ever marked.
     fn distrust_hidden_marks(&mut self, request: &Request) -> Outcome {
         let is_doubtful = |kv: &KeyValue| {
-            let directory = Key::parse(&request.prefix, &kv.key).map(|key| key.directory);
+            let key = Key::parse(&request.prefix, &kv.key);
             encoding(&kv.value) == Encoding::Encrypted
                 && kv.version > 1
-                && (!matches!(directory, Some("secrets" | "configmaps"))
+                && (!key.is_some_and(|key| key.has(Trait::Data))
                     || (kv.key == self.root && request.has_revision))
         };
         let doubtful = Vec::from_iter(self.states.extract_if(.., |_, kv| is_doubtful(kv)));
