@@ -15,7 +15,7 @@
 //! the updates that are still in flight, which admission control bounds.
 
 use rusd_kube::Encoding;
-use rusd_storage::command::compare::Target;
+use rusd_storage::command::compare::{self, Target};
 use rusd_storage::command::{Put, Txn, operation};
 use rusd_storage::limits::PrefixMap;
 use rusd_storage::mvcc::Store;
@@ -54,7 +54,7 @@ impl SizeLimit {
 /// Whether a txn needs an overdraft and may have one.
 pub fn is_due(limits: &PrefixMap<SizeLimit>, store: &Store, txn: &Txn) -> bool {
     let is_limited = |put: &&Put| limits.of(&put.key).next().is_some();
-    let Some(put) = update(txn).filter(is_limited) else { return false };
+    let Some(put) = update(txn, store.revision()).filter(is_limited) else { return false };
     let Some(old_bytes) = store.bytes_of(&put.key) else { return false };
     let growth = ((put.key.len() + put.value.len()) as u64).saturating_sub(old_bytes);
     if !(1..=MAX_STEP_BYTES).contains(&growth) {
@@ -75,11 +75,17 @@ pub fn is_due(limits: &PrefixMap<SizeLimit>, store: &Store, txn: &Txn) -> bool {
 }
 
 /// The put of an update as the API server sends it: a compare-and-swap of one existing key.
-fn update(txn: &Txn) -> Option<&Put> {
+///
+/// This member must know the `revision` of the guard. Then the value whose size it measures is the
+/// only one that the put can replace.
+fn update(txn: &Txn, revision: i64) -> Option<&Put> {
     let ([compare], [only]) = (&txn.compare[..], &txn.success[..]) else { return None };
     let Some(operation::Operation::Put(put)) = &only.operation else { return None };
-    let is_guarded =
-        compare.key == put.key && matches!(compare.target, Some(Target::ModRevision(1..)));
+    let Some(Target::ModRevision(guard)) = compare.target else { return None };
+    let is_guarded = compare.key == put.key
+        && compare.range_end.is_empty()
+        && compare.result == compare::Result::Equal as i32
+        && (1..=revision).contains(&guard);
     is_guarded.then_some(put)
 }
 
@@ -104,4 +110,25 @@ fn the_overdraft_is_measured_from_the_smallest_size() {
     assert!(!limit.may_overdraw(51 * MIB, 20), "the room does not return");
     assert!(limit.may_overdraw(16 * MIB - 10, 20));
     assert!(limit.may_overdraw(17 * MIB - 20, 20) && !limit.may_overdraw(17 * MIB, 20));
+}
+
+#[test]
+fn only_a_swap_of_a_known_value_is_an_update() {
+    use rusd_storage::command::{Compare, Operation};
+    let is_update = |result: compare::Result, guard: i64, range_end: &'static str| {
+        let compare = Compare {
+            result: result as i32,
+            key: "a".into(),
+            range_end: range_end.into(),
+            target: Some(Target::ModRevision(guard)),
+        };
+        let put = operation::Operation::Put(Put { key: "a".into(), ..Put::default() });
+        let success = vec![Operation { operation: Some(put) }];
+        update(&Txn { compare: vec![compare], success, ..Txn::default() }, 9).is_some()
+    };
+    assert!(is_update(compare::Result::Equal, 9, ""));
+    assert!(!is_update(compare::Result::Equal, 0, ""), "it creates the key");
+    assert!(!is_update(compare::Result::Equal, 10, ""), "that value may have any size");
+    assert!(!is_update(compare::Result::Greater, 1, ""));
+    assert!(!is_update(compare::Result::Equal, 9, "z"));
 }

@@ -36,11 +36,13 @@ impl TokenBucket {
         is_admitted
     }
 
-    /// Takes a token for a deletion, as far as there is one.
-    pub fn charge_delete(&mut self, per_second: u64, now: Instant) {
+    /// Takes a token for a deletion, as far as there is one. Returns how much it took.
+    pub fn charge_delete(&mut self, per_second: u64, now: Instant) -> f64 {
         self.refill(per_second, now);
-        self.tokens -= self.tokens.clamp(0.0, 1.0);
+        let taken = self.tokens.clamp(0.0, 1.0);
+        self.tokens -= taken;
         self.now += 1;
+        taken
     }
 
     /// Returns the tokens of puts that another limit rejected.
@@ -79,7 +81,8 @@ mod tests {
     fn deletions_count_but_leave_no_debt() {
         let begin = Instant::now();
         let mut bucket = TokenBucket::new(begin);
-        (0..250).for_each(|_| bucket.charge_delete(100, begin));
+        let taken: f64 = (0..250).map(|_| bucket.charge_delete(100, begin)).sum();
+        assert_eq!(taken.round() as u64, 100);
         assert!(!bucket.take(100, 1, 0.0, begin), "they took all");
         assert!(bucket.take(100, 1, 0.0, begin + Duration::from_millis(20)));
         assert_eq!(bucket.last_second(begin + SECOND), 251);

@@ -71,16 +71,23 @@ impl WriteLimit {
 
     /// Counts an admitted write against its folder.
     pub fn record(&mut self, folder: Folder) {
+        self.add(folder, 1.0);
+    }
+
+    fn add(&mut self, folder: Folder, writes: f64) {
         let written = self.recent.entry(self.tracked(folder)).or_default();
-        *written += 1.0;
+        *written += writes;
         self.busiest = self.busiest.max(*written);
     }
 
     /// Counts a deletion, which is always admitted and never uses up the credit of others.
+    ///
+    /// It counts only as far as it took a token. Otherwise a burst of deletions would make a flood
+    /// in another folder look quiet.
     pub fn charge_delete(&mut self, per_second: u64, folder: Folder, now: Instant) {
         self.decay(now);
-        self.bucket.charge_delete(per_second, now);
-        self.record(folder);
+        let taken = self.bucket.charge_delete(per_second, now);
+        self.add(folder, taken);
     }
 
     fn tracked(&self, folder: Folder) -> Folder {
@@ -157,6 +164,19 @@ mod tests {
         assert!(!limit.take(10, &[pods], now) && !limit.take(10, &[leases, pods], now));
         assert!(limit.take(10, &[leases], now));
         assert!(!limit.take(0, &[leases], now), "a limit of 0 gives no credit");
+    }
+
+    #[test]
+    fn deletions_give_a_flood_no_credit() {
+        let now = Instant::now();
+        let mut limit = WriteLimit::new(now);
+        let [flood, pods, leases] = [b"a/", b"b/", b"c/"].map(|key| Folder::of(b"", key));
+        while limit.take(10, &[flood], now) {
+            limit.record(flood);
+        }
+        (0..1000).for_each(|_| limit.charge_delete(10, pods, now));
+        assert!(!limit.take(10, &[flood], now));
+        assert!(limit.take(10, &[leases], now));
     }
 
     #[test]
