@@ -297,8 +297,12 @@ fn restore(matches: &ArgMatches, config: &Config, flags: &Flags) -> Result<Strin
         }
         None => "",
     };
+    let kept = match config.drop_in {
+        true => " The next start moves it into member/kept, so never delete `member` to go back.",
+        false => "",
+    };
     let aside = aside
-        .map(|aside| format!("Moved the previous data to {}.\n", aside.display()))
+        .map(|aside| format!("Moved the previous data to {}.{kept}\n", aside.display()))
         .unwrap_or_default();
     let source = word.map_or("from the same file".into(), |word| format!("with --to-point={word}"));
     let next = if names.len() > 1 {

@@ -151,7 +151,8 @@ impl BackupDir {
     /// Like [`Self::add`], and also removes old snapshots until all together fit into `max_bytes`.
     ///
     /// # Errors
-    /// Likewise. A snapshot that does not fit by itself is not written.
+    /// Likewise. A snapshot that does not fit by itself is not written. Old ones are then
+    /// removed all the same, except the newest.
     pub fn add_within(
         &self,
         max_bytes: u64,
@@ -176,8 +177,11 @@ impl BackupDir {
         });
         if written.is_err() {
             let _ = fs::remove_file(&partial);
-        } else if let Err(error) = self.remove_old(revision, max_bytes) {
-            // The new backup is valid regardless.
+        }
+        if matches!(written, Ok(_) | Err(BackupDirError::TooLarge { .. }))
+            && let Err(error) = self.remove_old(revision, max_bytes)
+        {
+            // A new backup is valid regardless.
             tracing::warn!(%error, "failed to remove old backups");
         }
         written

@@ -9,6 +9,7 @@ use chrono::{DateTime, Utc};
 use parking_lot::Mutex;
 use rusd_backup::backup_dir::{BackupDir, BackupDirError, BackupFile};
 use rusd_health::EtcdQuota;
+use rusd_storage::engine::Space;
 use rusd_storage::measure::Counter;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -128,6 +129,12 @@ fn time_until_due(time: DateTime<Utc>, interval: Duration) -> Duration {
     (Utc::now() - time).to_std().map_or(Duration::ZERO, |age| interval.saturating_sub(age))
 }
 
+/// How much the snapshots of `--rusd-drop-in` may take. Nobody has asked for them, so they must
+/// never bring the volume near `low_bytes`, where the cluster stops taking writes.
+fn implicit_bytes(space: Space, low_bytes: u64) -> u64 {
+    (space.total / IMPLICIT_SHARE_DIVISOR).min(space.free.saturating_sub(2 * low_bytes))
+}
+
 async fn back_up(
     server: &Arc<Server>,
     backup_dir: &Arc<BackupDir>,
@@ -139,7 +146,14 @@ async fn back_up(
     let moment = server.consensus.pinned_state().await?;
     let (backup_dir, runtime) = (backup_dir.clone(), tokio::runtime::Handle::current());
     let volume = server.engine.space().filter(|_| server.config.has_implicit_backups());
-    let max_bytes = volume.map_or(u64::MAX, |space| space.total / IMPLICIT_SHARE_DIVISOR);
+    let max_bytes =
+        volume.map_or(u64::MAX, |space| implicit_bytes(space, server.engine.low_bytes(space)));
     let add = move || Ok(backup_dir.add_within(max_bytes, moment, Utc::now(), &runtime)?);
     tokio::task::spawn_blocking(add).await.map_err(|_| BackupError::Gone)?
+}
+
+#[test]
+fn implicit_snapshots_leave_room_for_the_store() {
+    let allowed = |free| implicit_bytes(Space { total: 1000, free }, 100);
+    assert_eq!([900, 400, 260, 150].map(allowed), [200, 200, 60, 0]);
 }
