@@ -365,6 +365,22 @@ async fn rusd_ui_acts_as_the_user_of_its_certificate_and_browsers_do_not() {
     assert!(call("/v3/kv/range", "YQ==").await.body.contains("user name is empty"));
 }
 
+/// A reverse proxy may forward that port, whose clients cannot send gRPC.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_port_for_http_alone_ignores_the_user_of_a_certificate() {
+    let (mut cluster, authority) = with_certificates(None).await;
+    add_users(cluster.members[0].client_port).await;
+    cluster.terminate(0).await;
+    let port = rusd_testkit::ports::free();
+    cluster.members[0].flags.push(format!("--listen-client-http-urls=https://127.0.0.1:{port}"));
+    cluster.start(0);
+    let is_ready = || cluster.log(0).contains("ready to serve client requests");
+    eventually("the restart", || async { is_ready().then_some(()) }).await;
+    let more = ["--http2", "--data", r#"{"key":"YQ=="}"#];
+    let reply = curl(port, &authority, "alice", "/rusd.ui.AsCertificate/ui/api/versions", &more);
+    assert!(reply.ends_with(" 404"), "{reply}");
+}
+
 /// The port and the secret path that `rusd ui --debug` prints.
 async fn address_of(ui: &Process) -> (u16, String) {
     eventually("the URL", || async {

@@ -59,12 +59,14 @@ impl AccessControl {
     /// The gateway otherwise ignores that user, because browsers and reverse proxies present their
     /// certificates on behalf of others. So the request must be one that only a sender of gRPC can
     /// make, who is that user already: a POST over HTTP/2, to a path among the gRPC services, and
-    /// without the `Origin` that a browser adds.
+    /// without the `Origin` that a browser adds. A port that serves only HTTP proves nothing of
+    /// the kind.
     fn accept_certificate(&self, conn: &ConnInfo, request: &mut Request) {
         let is_like_grpc = request.version() == Version::HTTP_2
             && request.method() == Method::POST
             && !request.headers().contains_key(header::ORIGIN);
         if is_like_grpc
+            && self.server.config.listen_client_http_urls.is_empty()
             && self.server.config.ui.access != UiAccess::Off
             && self.has_cert_user(conn)
             && let Some(certificate) = &conn.remote.certificate
