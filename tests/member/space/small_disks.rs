@@ -86,8 +86,11 @@ async fn members_survive_full_disks_and_recover_in_place() {
             defragment(client).await;
         }
         disarm(&clients[1]).await;
-        let put = || async { clients[0].put("after", "v").await.ok() };
-        eventually("a put after the alarm", put).await;
+        // Each member ends the alarm by itself, when its peers' next pings arrive.
+        for client in &clients {
+            let put = || async { client.put("after", "v").await.ok() };
+            eventually("a put after the alarm", put).await;
+        }
         all_run(&mut cluster);
     }
     drop((cluster, disks));
