@@ -81,7 +81,7 @@ const _: () = assert!(
         && rusd_storage::command::LEASE_GRANTS_SINCE <= PROTOCOL_VERSION
 );
 const _: () = assert!(rusd_storage::command::LIMITS_SINCE <= PROTOCOL_VERSION);
-const _: () = assert!(rusd_storage::command::OVERDRAFTS_SINCE <= PROTOCOL_VERSION);
+const _: () = assert!(rusd_storage::command::RAISES_SINCE <= PROTOCOL_VERSION);
 // An entry may carry a membership besides its proposal, and the message adds positions and votes.
 const _: () = assert!(rusd_storage::command::PROPOSAL_BYTES_MAX + (8 << 20) <= RECEIVE_LIMIT_BYTES);
 // A request grows a little when it becomes a proposal.

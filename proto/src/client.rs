@@ -10,8 +10,13 @@ const HEADER_FIELDS: i32 = 4;
 
 /// Generates the messages into `out`.
 pub fn generate(out: &Path, protos: &Path) -> Result<(), Box<dyn Error>> {
-    let files =
-        ["etcdserverpb/rpc.proto", "rusd/inspect.proto", "rusd/limits.proto", "rusd/repair.proto"];
+    let files = [
+        "etcdserverpb/rpc.proto",
+        "rusd/inspect.proto",
+        "rusd/limits.proto",
+        "rusd/repair.proto",
+        "rusd/revisions.proto",
+    ];
     let set = protox::compile(files, [protos.join("etcd").as_path(), protos])?;
     let mut builder =
         tonic_prost_build::configure().out_dir(out).build_client(false).build_server(false);

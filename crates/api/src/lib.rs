@@ -46,6 +46,11 @@ pub mod limits {
 pub mod repair {
     include!("generated/rusd.repair.rs");
 }
+/// The call that raises the store's revision.
+#[allow(missing_docs, clippy::all, clippy::pedantic, rust_2018_idioms)]
+pub mod revisions {
+    include!("generated/rusd.revisions.rs");
+}
 
 /// Encoded descriptors of all of the above, for reflection.
 pub const DESCRIPTORS: &[u8] = include_bytes!("generated/etcd.descriptors.bin");

@@ -29,5 +29,9 @@ pub mod repair {
     include!("generated/rusd.repair.rs");
 }
 
+pub mod revisions {
+    include!("generated/rusd.revisions.rs");
+}
+
 pub use etcdserverpb::*;
 pub use mvccpb::{Event, KeyValue, event};

@@ -85,7 +85,10 @@ impl Namespace {
             "/rusd.inspect.Inspect/Clients" => {
                 Status::permission_denied("not within a namespace").into_http()
             }
-            path if path.starts_with("/rusd.limits.") || path.starts_with("/rusd.repair.") => {
+            path if ["/rusd.limits.", "/rusd.repair.", "/rusd.revisions."]
+                .iter()
+                .any(|service| path.starts_with(service)) =>
+            {
                 Status::permission_denied("not within a namespace").into_http()
             }
             _ => channel.forward(request).await,

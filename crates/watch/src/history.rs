@@ -15,6 +15,11 @@ pub trait History: Send + Sync + 'static {
     fn revision(&self) -> i64;
     /// The logical compact revision, -1 at first.
     fn compact_revision(&self) -> i64;
+    /// The revision that lies `count` revisions before the published one, without counting those
+    /// that a raise has skipped.
+    fn revision_before(&self, count: i64) -> Result<i64, ReadError> {
+        Ok(self.revision() - count)
+    }
     /// Publication time of the oldest revision from `from` on that the dispatcher has not requested
     /// yet. Called only by `Hub::dispatch`. `None` if it was not recorded, as can happen when the
     /// call races with the publication.
@@ -51,6 +56,9 @@ impl History for StateHistory {
     }
     fn compact_revision(&self) -> i64 {
         self.0.store().compact_revision()
+    }
+    fn revision_before(&self, count: i64) -> Result<i64, ReadError> {
+        self.retry_if_replaced(|store| Ok(store.revision_before(count)?))
     }
     fn published_since(&self, from: i64) -> Option<Instant> {
         self.0.published_since(from).map(Instant::from_std)

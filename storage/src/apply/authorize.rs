@@ -87,6 +87,7 @@ pub(super) fn authorize(
         | Command::RoleGrantPermission(_)
         | Command::RoleAddPermission(_)
         | Command::RoleRevokePermission(_)
+        | Command::RaiseRevision(_)
         | Command::ChangeLimits(_) => auth.must_be_root(user),
         Command::Authenticate(_)
         | Command::Compact(_)

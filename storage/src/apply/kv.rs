@@ -100,6 +100,15 @@ pub fn deleted_response(parts: &StateParts, revision: i64, deleted: DeletedKeys)
     }
 }
 
+/// Skips to a revision.
+pub fn raise_revision(parts: &StateParts, revision: i64) -> ApplyResult {
+    if revision > crate::mvcc::RAISED_REVISION_MAX {
+        return Err(Rejection::NoRevisionLeft);
+    }
+    parts.store.raise(revision);
+    Ok(empty(parts))
+}
+
 /// Logical compaction.
 pub fn compact(parts: &StateParts, revision: i64) -> ApplyResult {
     parts.store.compact(revision)?;

@@ -529,6 +529,7 @@ fn command(
         Command::Txn(txn) => txn::txn(parts, position, txn),
         Command::DeltaTxn(_) => Err(StorageError::Assertion("a delta was not expanded".into())),
         Command::Compact(compact) => Ok(kv::compact(parts, compact.revision)),
+        Command::RaiseRevision(raise) => Ok(kv::raise_revision(parts, raise.revision)),
         Command::LeaseGrant(grant) => Ok(lease::grant(parts, position, grant)),
         Command::LeaseRevoke(revoke) => lease::revoke(parts, revoke.id),
         Command::LeaseExpire(expire) => lease::expire(parts, expire),
@@ -579,6 +580,7 @@ fn check_alarms(parts: &StateParts, command: &Command) -> Result<(), Rejection> 
             Command::DeleteRange(_)
                 | Command::Txn(_)
                 | Command::Compact(_)
+                | Command::RaiseRevision(_)
                 | Command::LeaseRevoke(_)
                 | Command::LeaseExpire(_)
         );

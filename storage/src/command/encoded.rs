@@ -160,6 +160,7 @@ fn check(proposal: &Proposal, carries: EntryPayloadKind) -> Result<(), InvalidPr
             | Command::RoleGrantPermission(_)
             | Command::RoleRevokePermission(_)
             | Command::RoleAddPermission(_)
+            | Command::RaiseRevision(_)
             | Command::ChangeLimits(_),
         ) => Ok(()),
     }

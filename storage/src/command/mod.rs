@@ -29,7 +29,7 @@ pub use nested::{NESTED_MAX, Nested};
 pub use redacted::Hidden;
 pub use since::{
     DELTAS_SINCE, DOWNGRADES_SINCE, FIRST_PROTOCOL, GRANTS_SINCE, LEASE_GRANTS_SINCE, LIMITS_SINCE,
-    OVERDRAFTS_SINCE, since,
+    OVERDRAFTS_SINCE, RAISES_SINCE, since,
 };
 pub use tokens::TokenChange;
 pub use value_delta::is_delta_txn;

@@ -31,6 +31,8 @@ pub const LIMITS_SINCE: u32 = 4;
 pub const DELTAS_SINCE: u32 = 5;
 /// The version that introduced [`Operation::Overdraft`].
 pub const OVERDRAFTS_SINCE: u32 = 6;
+/// The version that introduced [`super::RaiseRevision`].
+pub const RAISES_SINCE: u32 = 6;
 
 /// The oldest peer protocol whose members can read a command.
 pub fn since(command: &Command) -> u32 {
@@ -42,6 +44,7 @@ pub fn since(command: &Command) -> u32 {
         Command::ChangeLimits(change) => {
             change.set.iter().chain(&change.removed).map(limit_since).fold(LIMITS_SINCE, u32::max)
         }
+        Command::RaiseRevision(_) => RAISES_SINCE,
         Command::Txn(txn) => txn_since(txn),
         Command::DeltaTxn(delta) => delta.txn.iter().map(txn_since).fold(DELTAS_SINCE, u32::max),
         Command::Alarm(alarm) => alarm_since(alarm),

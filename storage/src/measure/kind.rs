@@ -62,7 +62,9 @@ impl CommandKind {
                 Self::AuthRoleGrantPermission
             }
             Command::RoleRevokePermission(_) => Self::AuthRoleRevokePermission,
-            Command::ChangeMember(_) | Command::ChangeLimits(_) => return None,
+            Command::ChangeMember(_) | Command::ChangeLimits(_) | Command::RaiseRevision(_) => {
+                return None;
+            }
         })
     }
 }

@@ -16,7 +16,7 @@ pub fn put_key(record: &Record, out: &mut Vec<u8>) {
 }
 
 /// Writes the bucket value: an `mvccpb.KeyValue` without its empty fields. A tombstone has only the
-/// key. A record without a key is the placeholder of `snapshot restore --bump-revision`, and its
+/// key. A record without a key is the placeholder of a raise or of `--bump-revision`, and its
 /// value is empty.
 pub fn put_value(record: &Record, out: &mut Vec<u8>) {
     put_value_with(record, out, |out, value| out.extend_from_slice(value));

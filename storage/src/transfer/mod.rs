@@ -15,7 +15,7 @@
 //! receiver fills a staging Db and rebuilds the state as it goes, so that installing is only a
 //! switch. An interrupted transfer is resumed if the received part is a valid prefix of the next
 //! snapshot (`progress.rs`). The records' units get synthetic log indexes 0, 1, and so on. Every
-//! revision took an entry and entry 0 changes no key, so these are all below the applied position,
+//! unit took an entry and entry 0 changes no key, so these are all below the applied position,
 //! where the image is stored.
 //!
 //! Hidden history that continuous backup still holds is sent too, because the receiver may become

@@ -47,7 +47,7 @@ impl Progress {
     /// counting from them.
     pub(super) fn is_plausible(&self) -> bool {
         let ascending = self.frames <= self.units && self.units <= self.records;
-        // Every revision took an entry, or came by an import, whose position is above their number.
+        // Every unit took an entry, or came by an import, whose position is above their number.
         ascending && self.units <= self.position.index && self.records < 1 << 62
     }
 }

@@ -82,6 +82,7 @@ fn rusd_rows() -> Vec<Row> {
         ("rusd.inspect.Inspect/Overview", Users, Vec::new()),
         ("rusd.inspect.Inspect/Search", Readers, search.encode_to_vec()),
         ("rusd.repair.Repair/AcceptMajority", Root, Vec::new()),
+        ("rusd.revisions.Revisions/Raise", Root, Vec::new()),
         ("rusd.limits.Limits/Set", Root, Vec::new()),
         ("rusd.limits.Limits/Remove", Root, Vec::new()),
         ("rusd.limits.Limits/List", Root, Vec::new()),

@@ -15,6 +15,7 @@ use super::names::{Cut, Object};
 use super::segment::{Link, SegmentHead};
 use super::{Archive, ArchiveError};
 use prost::Message;
+use rusd_snapshot::import::placeholder_record;
 use rusd_storage::Record;
 use rusd_storage::apply::replay;
 use rusd_storage::command::LIMITS_SINCE;
@@ -136,7 +137,13 @@ impl<'a> Replay<'a> {
     ) -> Result<Replayed, ArchiveError> {
         let Self { archive, base, links, survivors, mut state, term } = self;
         let revision = state.target.revision;
+        let mut reached = base.cut.revision;
         let mut filter = |record: Record| {
+            // The point is among the revisions that a raise has skipped.
+            if reached < revision && revision < record.revision.main && record.kv.key.is_empty() {
+                visit(placeholder_record(revision))?;
+            }
+            reached = reached.max(record.revision.main);
             let is_kept = record.revision.main <= revision && survivors.contains(&record);
             if is_kept { visit(record) } else { Ok(()) }
         };

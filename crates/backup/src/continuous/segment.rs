@@ -6,6 +6,7 @@ use super::names::Object;
 use super::{Archive, ArchiveError};
 use bytes::Bytes;
 use prost::Message;
+use rusd_snapshot::import::placeholder_record;
 use rusd_storage::command::state::Change;
 use rusd_storage::mvcc::Store;
 use rusd_storage::{KeyValue, Record, Revision, SUB_MAX};
@@ -65,9 +66,9 @@ impl Link {
     }
 }
 
-/// A [`Record`] in a segment. A tombstone has version 0.
+/// A [`Record`] in a segment. A tombstone has version 0, and a placeholder has no key.
 #[derive(Clone, PartialEq, Message)]
-pub(super) struct StoredRecord {
+pub(crate) struct StoredRecord {
     #[prost(int64, tag = "1")]
     main: i64,
     #[prost(int64, tag = "2")]
@@ -95,12 +96,16 @@ impl From<Record> for StoredRecord {
 impl From<StoredRecord> for Record {
     fn from(stored: StoredRecord) -> Self {
         let StoredRecord { main, sub, key, value, create_revision, version, lease } = stored;
+        if key.is_empty() {
+            return placeholder_record(main);
+        }
         let kv = KeyValue { key, value, create_revision, mod_revision: main, version, lease };
         Self { revision: Revision::new(main, sub), tombstone: version == 0, kv }
     }
 }
 
-/// Checks that records follow each other without a gap.
+/// Checks that records follow each other without a gap. Only the placeholder of a raise, which
+/// has no key, may skip revisions.
 struct Sequence(Revision);
 
 impl Sequence {
@@ -108,9 +113,11 @@ impl Sequence {
         Self(Revision::new(revision, SUB_MAX))
     }
 
-    fn accepts(&mut self, next: Revision) -> bool {
+    fn accepts(&mut self, record: &Record) -> bool {
+        let next = record.revision;
         let last = std::mem::replace(&mut self.0, next);
         match next.main.checked_sub(last.main) {
+            step if record.kv.key.is_empty() => step >= Some(1) && next.sub == 0,
             Some(0) => next.sub == last.sub + 1 && next.sub <= SUB_MAX,
             step => step == Some(1) && next.sub == 0,
         }
@@ -143,7 +150,7 @@ impl Archive {
         let mut bytes = head.encoded_len();
         let mut sequence = Sequence::after(head.after_revision);
         let mut write = |record: Record| {
-            if !sequence.accepts(record.revision) {
+            if !sequence.accepts(&record) {
                 return Err(ArchiveError::HistoryLost);
             }
             let record = StoredRecord::from(record);
@@ -190,7 +197,7 @@ pub(super) fn read_records(
 ) -> Result<bool, ArchiveError> {
     let mut sequence = Sequence::after(head.after_revision);
     while let Some(record) = opener.message::<StoredRecord>()?.map(Record::from) {
-        if !sequence.accepts(record.revision) || record.kv.key.is_empty() {
+        if !sequence.accepts(&record) {
             return Err(opener.corrupt("a record is invalid or out of order"));
         }
         if !visit(record)? {

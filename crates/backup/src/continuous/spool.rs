@@ -4,7 +4,6 @@
 use super::segment::StoredRecord;
 use bytes::Bytes;
 use prost::Message;
-use rusd_snapshot::import::placeholder_record;
 use rusd_storage::Record;
 use rusd_storage::compression::{compress, decompress};
 use std::fs::File;
@@ -64,10 +63,7 @@ impl Spool {
                 let Some(block) = blocks.next() else { return Ok(None) };
                 rest = block?.into();
             }
-            let record = Record::from(StoredRecord::decode_length_delimited(&mut rest)?);
-            // A placeholder has version 0 without being a tombstone.
-            let is_placeholder = record.kv.key.is_empty();
-            Ok(Some(if is_placeholder { placeholder_record(record.revision.main) } else { record }))
+            Ok(Some(Record::from(StoredRecord::decode_length_delimited(&mut rest)?)))
         };
         std::iter::from_fn(move || next().transpose())
     }

@@ -32,6 +32,7 @@ mod recipe;
 mod repair;
 pub mod response_budget;
 mod response_size;
+mod revisions;
 mod search;
 mod snapshot;
 pub mod transport;

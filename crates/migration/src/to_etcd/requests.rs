@@ -107,6 +107,7 @@ pub fn encode(
             };
             field(1204, &request)
         }
+        Command::RaiseRevision(_) => return Err(Inexpressible("raise of the revision")),
         Command::ChangeMember(_) => return Err(MEMBERSHIP_CHANGE),
         // The conversion sets the version, and etcd publishes its member at each start. Tokens,
         // remaining TTLs and limits are not converted.

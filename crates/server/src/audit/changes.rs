@@ -61,6 +61,7 @@ pub(super) fn describe(command: &Command) -> Option<(&'static str, String)> {
             let removed = change.removed.iter().map(|it| format!("remove {}", name(it)));
             ("changed limits", set.chain(removed).collect::<Vec<_>>().join(", "))
         }
+        Command::RaiseRevision(raise) => ("raised the revision", format!("to {}", raise.revision)),
         Command::ChangeMember(change) => {
             let subject = match change.change.as_ref()? {
                 Change::Add(new) => format!("add {:x} at {}", new.id, new.peer_urls.join(",")),

@@ -86,9 +86,9 @@ impl Compactor {
         let mut done = 0;
         loop {
             tokio::time::sleep(REVISION_INTERVAL).await;
-            // After `--bump-revision` this may fall into the gap, which is already compacted and
-            // counts as done.
-            let target = self.history.revision() - keep;
+            // After `--bump-revision` the target may fall into the gap, which is already compacted
+            // and counts as done. A failed read has been reported by the store.
+            let Ok(target) = self.history.revision_before(keep) else { continue };
             if target > 0 && target != done && self.compact(target).await {
                 done = target;
             }

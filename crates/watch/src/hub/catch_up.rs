@@ -53,7 +53,6 @@ impl Hub {
         if from >= shared.recent.from() && shared.sync_from_recent(from, self.history.revision()) {
             return Chunk::Synced;
         }
-        // No watcher steps through a `--bump-revision` gap: all of it is compacted.
         let to = (shared.next - 1).min(from.saturating_add(CATCH_UP_REVISIONS - 1)).max(from);
         let within: Vec<(i64, u64)> =
             shared.unsynced.range((from, 0)..=(to, u64::MAX)).map(|(key, _)| *key).collect();
@@ -76,7 +75,7 @@ impl Hub {
             self.cancel_compacted(i64::MAX, too_old);
         }
         let Some(from) = watchers.first().map(|(cursor, _)| *cursor) else { return Some(from) };
-        match self.history.read(from, to, BATCH_BYTES) {
+        match self.read_across_gap(from, to) {
             Ok((records, next)) => {
                 let next = next.max(from + 1);
                 let deliveries = match_chunk(&watchers, records, &self.budget);
@@ -96,6 +95,18 @@ impl Hub {
                 None
             }
         }
+    }
+
+    /// Reads a chunk. If it is empty, the revision was raised there. Then this also finds the end
+    /// of the gap, which may be a million chunks away.
+    fn read_across_gap(&self, from: i64, to: i64) -> Result<(Vec<Record>, i64), ReadError> {
+        let (records, next) = self.history.read(from, to, BATCH_BYTES)?;
+        let dispatched = self.shared.lock().next - 1;
+        if !records.is_empty() || next > dispatched {
+            return Ok((records, next));
+        }
+        let (later, end) = self.history.read(next, dispatched, 1)?;
+        Ok((records, later.first().map_or(end, |record| record.revision.main)))
     }
 
     /// Queues the deliveries and updates each watcher's state. `deliveries` is parallel to

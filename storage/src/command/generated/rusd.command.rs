@@ -22,7 +22,7 @@ pub struct Proposal {
     pub term: u64,
     #[prost(
         oneof = "proposal::Command",
-        tags = "10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 30, 31, 32, 33, 34, 35, 36, 37, 38, 39, 40, 41, 43, 44, 45, 46"
+        tags = "10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 30, 31, 32, 33, 34, 35, 36, 37, 38, 39, 40, 41, 43, 44, 45, 46, 47"
     )]
     pub command: ::core::option::Option<proposal::Command>,
 }
@@ -88,6 +88,8 @@ pub mod proposal {
         ChangeLimits(super::ChangeLimits),
         #[prost(message, tag = "46")]
         DeltaTxn(super::DeltaTxn),
+        #[prost(message, tag = "47")]
+        RaiseRevision(super::RaiseRevision),
     }
 }
 /// `range_end` always has etcd's meaning: empty for the single key, and a single zero byte for all
@@ -277,6 +279,12 @@ pub struct ValueDelta {
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Compact {
+    #[prost(int64, tag = "1")]
+    pub revision: i64,
+}
+/// Skips to this revision, unless the store is already there: storage/src/mvcc/raise.rs.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RaiseRevision {
     #[prost(int64, tag = "1")]
     pub revision: i64,
 }

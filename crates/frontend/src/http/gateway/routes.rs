@@ -99,6 +99,7 @@ const PATHS: &[(&str, &[(&str, &str)])] = &[
         ],
     ),
     ("rusd.repair.Repair", &[("AcceptMajority", "rusd/repair/accept-majority")]),
+    ("rusd.revisions.Revisions", &[("Raise", "rusd/revisions/raise")]),
     (
         "rusd.limits.Limits",
         &[

@@ -58,7 +58,7 @@ impl Accidents {
     fn history(&self, store: &Store, now_ms: i64) -> Result<Option<History>, Error> {
         let began = Instant::now();
         let newest = store.revision();
-        let oldest = store.compact_revision().max(newest - MAX_REVISIONS).max(1);
+        let oldest = store.compact_revision().max(store.revision_before(MAX_REVISIONS)?).max(1);
         let samples = self.ages.iter().chain(self.ages.first().map(|_| &(i64::MAX, 0)));
         let times = samples.map(|(at, age)| (*at, now_ms.saturating_sub_unsigned(*age).max(0)));
         let mut history = History::new(&self.prefix(), oldest, MAX_REMOVALS, times.collect());

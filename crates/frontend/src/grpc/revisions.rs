@@ -1,0 +1,40 @@
+//! The Revisions service, a rusd extension: raises the store's revision. `rusd copy` is its client.
+
+use super::{Api, unpack};
+use rusd_api::revisions::revisions_server::Revisions;
+use rusd_api::revisions::{RaiseRequest, RaiseResponse};
+use rusd_server::Error;
+use rusd_storage::command::{RaiseRevision, proposal::Command};
+use rusd_storage::mvcc::RAISED_REVISION_MAX;
+use tonic::{Request, Response, Status};
+
+#[tonic::async_trait]
+impl Revisions for Api {
+    async fn raise(
+        &self,
+        request: Request<RaiseRequest>,
+    ) -> Result<Response<RaiseResponse>, Status> {
+        let (credentials, RaiseRequest { revision }) = unpack(request);
+        self.access.require_root(&credentials).await?;
+        if !(0..=RAISED_REVISION_MAX).contains(&revision) {
+            return Err(Status::invalid_argument(format!(
+                "the revision must be between 0 and {RAISED_REVISION_MAX}"
+            )));
+        }
+        // The command locks older releases out of the cluster, so it is proposed only if needed.
+        self.server.read.linearizable().await?;
+        if self.server.state.store().revision() < revision {
+            let command = Command::RaiseRevision(RaiseRevision { revision });
+            match self.propose(command, &credentials).await {
+                Err(Error::NotCapable) => {
+                    return Err(Status::failed_precondition(
+                        "a member runs an older release that cannot raise the revision; upgrade \
+                         it first",
+                    ));
+                }
+                raised => drop(raised?),
+            }
+        }
+        Ok(Response::new(RaiseResponse { revision: self.server.state.store().revision() }))
+    }
+}
