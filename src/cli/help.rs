@@ -39,7 +39,7 @@ Usage:
 
 Commands:
   Inspect  status, top, ui, doctor, history, diff, version
-  Operate  add, replace, rejoin, limit, gateway, grpc-proxy
+  Operate  add, replace, rejoin, copy, limit, gateway, grpc-proxy
   Recover  undo, snapshot, backup, restore, salvage, compare, accept-majority
   Install  bundle, certs, completion, check-takeover, to-etcd, utl
 

@@ -20,6 +20,7 @@ mod bundle;
 mod certs;
 mod check_takeover;
 mod completion;
+mod copy;
 mod ctl;
 mod dev;
 mod doctor;

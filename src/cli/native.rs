@@ -24,6 +24,7 @@ pub fn commands() -> impl Iterator<Item = NativeCommand> {
         undo::diff(archive::open, local_connection),
         rusd_ops::divergence::compare(local_connection),
         rusd_ops::divergence::accept_majority(local_connection),
+        rusd_ops::copy::command(&super::copy::Files),
         members::add(),
         members::replace(),
         super::to_etcd::command(),

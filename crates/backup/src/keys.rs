@@ -8,6 +8,7 @@ use rusd_etcdfiles::bolt::check_digest;
 use rusd_etcdfiles::bolt::read::{Database, Lock, ReadError};
 use rusd_snapshot::contents::{self, ContentsError};
 use rusd_storage::command::Range;
+use rusd_storage::command::state::Lease;
 use rusd_storage::mvcc::{self, in_range};
 use rusd_storage::raft::OpenedStore;
 use rusd_storage::{KeyValue, Record, Rejection, Revision, StorageError};
@@ -66,9 +67,28 @@ pub struct FoundKeys {
 /// # Errors
 /// The data is unreadable or corrupt, or doesn't have this revision.
 pub fn find(path: &Path, key: &[u8], end: &[u8], revision: i64) -> Result<FoundKeys, KeysError> {
+    Ok(find_with_leases(path, key, end, revision)?.0)
+}
+
+/// Like [`find`], and also returns the leases of the backup's newest state.
+///
+/// # Errors
+/// The data is unreadable or corrupt, or doesn't have this revision.
+pub fn find_with_leases(
+    path: &Path,
+    key: &[u8],
+    end: &[u8],
+    revision: i64,
+) -> Result<(FoundKeys, Vec<Lease>), KeysError> {
     match Opened::open(path)? {
-        Opened::Database(database) => in_database(database, key, end, revision),
-        Opened::Store(opened) => in_store(*opened, key, end, revision),
+        Opened::Database(database) => {
+            let leases = contents::read(&database)?.image.leases;
+            Ok((in_database(database, key, end, revision)?, leases))
+        }
+        Opened::Store(opened) => {
+            let leases = opened.state.leases();
+            Ok((in_store(*opened, key, end, revision)?, leases))
+        }
     }
 }
 

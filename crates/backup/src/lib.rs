@@ -11,6 +11,7 @@ pub mod inspect;
 pub mod keys;
 pub mod members;
 pub mod migrate;
+pub mod range_snapshot;
 pub mod restore;
 pub mod rewrite;
 pub mod salvage;

@@ -8,13 +8,17 @@
 //! | `rusd ui` | `ui.rs` |
 //! | `rusd limit` | `limits/` |
 //! | `rusd history`, `rusd diff`, `rusd undo`, `rusd snapshot get` | `undo/` |
+//! | `rusd copy` | `copy/` |
 //! | `rusd add`, `rusd replace` | `members/` |
 //! | `rusd to-etcd` | `to_etcd.rs` |
 
 pub mod admin;
+mod backoff;
+pub mod copy;
 pub mod divergence;
 pub mod limits;
 pub mod members;
+mod raise;
 pub mod status;
 pub mod to_etcd;
 pub mod top;

@@ -23,6 +23,19 @@ pub struct ArchiveOptions {
     pub instance_role: bool,
 }
 
+impl ArchiveOptions {
+    pub(crate) fn read(url: String, flags: &Flags) -> Self {
+        Self {
+            url,
+            timeline: flags.text("timeline"),
+            key_file: flags.text("backup-key-file"),
+            credentials_file: flags.text("backup-credentials-file"),
+            plaintext: flags.bool("backup-plaintext"),
+            instance_role: flags.bool("backup-instance-role"),
+        }
+    }
+}
+
 /// A state in a continuous backup.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ArchiveTarget {
@@ -86,14 +99,7 @@ pub fn options(flags: &Flags) -> Outcome<Option<ArchiveOptions>> {
             None => Ok(None),
         };
     }
-    Ok(Some(ArchiveOptions {
-        url: flags.text("backup"),
-        timeline: flags.text("timeline"),
-        key_file: flags.text("backup-key-file"),
-        credentials_file: flags.text("backup-credentials-file"),
-        plaintext: flags.bool("backup-plaintext"),
-        instance_role: flags.bool("backup-instance-role"),
-    }))
+    Ok(Some(ArchiveOptions::read(flags.text("backup"), flags)))
 }
 
 /// Reads a target from the first of these flags, a revision, or the second, a time, or `--before`

@@ -25,8 +25,12 @@ const WITH_EXPIRED: Flag =
 /// The default; still accepted for existing scripts.
 const SKIP_EXPIRED: Flag =
     Flag::bool("skip-expired", "Skip keys whose lease has expired (the default)");
-const YES: Flag = Flag::bool("yes", "Do not prompt for confirmation").short('y');
-const DRY_RUN: Flag = Flag::bool("dry-run", "Only print what would be changed");
+pub const YES: Flag = Flag::bool("yes", "Do not prompt for confirmation").short('y');
+pub const DRY_RUN: Flag = Flag::bool("dry-run", "Only print what would be changed");
+pub const ALLOW_LOWER_REVISIONS: Flag = Flag::bool(
+    "allow-lower-revisions",
+    "Go on if the cluster's revision cannot be raised above the source's",
+);
 
 const BACKUP: Flag = Flag::new(
     "backup",
@@ -34,24 +38,24 @@ const BACKUP: Flag = Flag::new(
     "",
     "Read old states from the continuous backup at this URL, also after a compaction",
 );
-const TIMELINE: Flag =
+pub const TIMELINE: Flag =
     Flag::new("timeline", FlagKind::Text, "", "The backup's timeline, if several would match");
-const KEY_FILE: Flag = Flag::new(
+pub const KEY_FILE: Flag = Flag::new(
     "backup-key-file",
     FlagKind::Text,
     "",
     "File with the backup's keys (default: $ETCD_RUSD_BACKUP_KEY_FILE)",
 );
-const CREDENTIALS_FILE: Flag = Flag::new(
+pub const CREDENTIALS_FILE: Flag = Flag::new(
     "backup-credentials-file",
     FlagKind::Text,
     "",
     "File with the object store's credentials (default: $ETCD_RUSD_BACKUP_CREDENTIALS_FILE, or \
      else the provider's variables)",
 );
-const PLAINTEXT: Flag =
+pub const PLAINTEXT: Flag =
     Flag::bool("backup-plaintext", "Accept unencrypted objects although a key file is given");
-const INSTANCE_ROLE: Flag =
+pub const INSTANCE_ROLE: Flag =
     Flag::bool("backup-instance-role", "Use the cloud identity of this machine or pod");
 
 /// The flags that give access to a continuous backup.
@@ -101,6 +105,7 @@ pub static UNDO: Command = Command {
         DELETE_NEW,
         WITH_EXPIRED,
         SKIP_EXPIRED,
+        ALLOW_LOWER_REVISIONS,
         YES,
         DRY_RUN,
         LINES,
@@ -183,7 +188,8 @@ pub static GET: Command = Command {
     about: "Print keys from a backup, or put them into a running cluster",
     details: "FILE is a snapshot or a stopped member's data directory, from rusd or etcd.\n\n\
         With --put, the keys are compared with the cluster's, shown, and written after \
-        confirmation, as in rusd undo.",
+        confirmation, as in rusd undo. If the cluster's revision is lower than the backup's, it is \
+        raised first, as in rusd copy.",
     examples: "rusd snapshot get backup.db --prefix=/config/ --keys-only\n\
         rusd snapshot get backup.db --prefix=/config/ --put --endpoints=http://10.0.0.1:2379",
     flags: &[
@@ -202,6 +208,7 @@ pub static GET: Command = Command {
         DELETE_NEW,
         WITH_EXPIRED,
         SKIP_EXPIRED,
+        ALLOW_LOWER_REVISIONS,
         YES,
         DRY_RUN,
         LINES,
@@ -314,6 +321,11 @@ impl KeyRange {
                 format!("unexpected argument {}: diff takes one prefix", quote(arg)),
             ),
         }
+    }
+
+    pub fn contains(&self, key: &[u8]) -> bool {
+        key == self.key
+            || (key > &self.key[..] && (self.end == UNBOUNDED_END || key < &self.end[..]))
     }
 
     pub fn prefixed(prefix: &[u8]) -> Self {

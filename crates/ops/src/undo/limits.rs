@@ -3,6 +3,7 @@
 
 use super::cli::KeyRange;
 use super::cluster::Cluster;
+use crate::backoff::BUSY;
 use rusd_client::pb::limits::{Kind, Limit, ListRequest, ListResponse};
 use rusd_ctl::client::method;
 use rusd_ctl::exit::{Exit, Outcome};
@@ -11,8 +12,6 @@ use rusd_gocompat::quote;
 
 /// The error of a full store, and of a size limit.
 pub const NO_SPACE: &str = "etcdserver: mvcc: database space exceeded";
-/// The error of an overloaded member, and of all other limits. The request was not applied.
-pub const BUSY: &str = "etcdserver: too many requests";
 
 /// Adds the limits that may have caused a command's failure to its message.
 pub async fn explain(cluster: &Cluster, keys: &KeyRange, outcome: Outcome) -> Outcome {

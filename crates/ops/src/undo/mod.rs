@@ -29,29 +29,29 @@
 //! | `removals.rs`, `accidents.rs` | reads the deletions of objects, and lists them as accidents |
 
 mod accidents;
-mod archive;
+pub(crate) mod archive;
 mod backup;
-mod cli;
-mod cluster;
+pub(crate) mod cli;
+pub(crate) mod cluster;
 mod deletion;
 mod diff;
 mod key_history;
 mod kubernetes;
-mod limits;
-mod pairs;
+pub(crate) mod limits;
+pub(crate) mod pairs;
 mod past;
-mod plan;
-mod progress;
+pub(crate) mod plan;
+pub(crate) mod progress;
 mod recent;
 mod records;
 mod removals;
 mod replay;
-mod show;
-mod spool;
+pub(crate) mod show;
+pub(crate) mod spool;
 mod target;
 mod txn_size;
 mod value_diff;
-mod write;
+pub(crate) mod write;
 
 pub use archive::{
     Archive, ArchiveFailure, ArchiveOptions, ArchiveTarget, HistoryStep, OpenArchive,
@@ -61,6 +61,7 @@ pub use cli::ARCHIVE_FLAGS;
 pub use records::{OpenRecords, RecordSink, RecordSource, RecordSpan, RecordsLocation};
 pub use spool::scratch_directory;
 
+use crate::raise::Raiser;
 use crate::status::local::{FindLocal, apply_by_default};
 use cli::KeyRange;
 use cluster::Cluster;
@@ -69,7 +70,7 @@ use rusd_ctl::Invocation;
 use rusd_ctl::client::quiet_client;
 use rusd_ctl::exit::{FAILED, Outcome, fail};
 use rusd_ctl::native::{NativeCommand, USAGE_ERROR};
-use rusd_ctl::print::Format;
+use rusd_ctl::print::{Format, stderr_line};
 use rusd_ctl::settings::Settings;
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStringExt;
@@ -148,7 +149,8 @@ async fn run_undo(
         };
         let plan = Plan::make(&cluster, &keys, Source::Revision(target), options).await?;
         let resume_hint = format!("Run `rusd undo` with --to-revision={target} to resume");
-        confirm_and_apply(&cluster, &keys, plan, &format!("revision {target}"), &resume_hint).await
+        let source = format!("revision {target}");
+        confirm_and_apply(&cluster, &keys, plan, (target, &source), &resume_hint).await
     };
     limits::explain(&cluster, &keys, undoing.await).await
 }
@@ -199,7 +201,7 @@ async fn put_back(
     let source = format!("revision {} of the backup", found.revision);
     let restoring = async {
         let plan = Plan::make(&cluster, keys, Source::Backup(found.keys), options).await?;
-        confirm_and_apply(&cluster, keys, plan, &source, resume_hint).await
+        confirm_and_apply(&cluster, keys, plan, (found.revision, &source), resume_hint).await
     };
     limits::explain(&cluster, keys, restoring.await).await
 }
@@ -216,23 +218,28 @@ async fn connect(settings: &Settings) -> Outcome<Cluster> {
     Ok(Cluster::new(quiet_client(settings).await?, settings))
 }
 
-/// Prints a plan, and applies it once confirmed. `source` names where the old state comes from;
-/// `resume_hint` is printed if writing fails partway.
+/// Prints a plan, and applies it once confirmed. `source` names the old state, which is at
+/// `revision`. `resume_hint` is printed if writing fails partway.
 async fn confirm_and_apply(
     cluster: &Cluster,
     keys: &KeyRange,
     plan: Plan,
-    source: &str,
+    (revision, source): (i64, &str),
     resume_hint: &str,
 ) -> Outcome {
     let format = cluster.settings.printer.format;
     show::plan(&plan, keys, source, format);
+    if plan.now < revision && !plan.is_empty() {
+        stderr_line("The cluster's revision is lower than the backup's. It will be raised first.");
+    }
     match plan.options.confirmation {
         _ if plan.is_empty() => return Ok(()),
         Confirmation::DryRun => return Ok(()),
         Confirmation::Yes => {}
         Confirmation::Prompt => show::confirm()?,
     }
+    let raiser = Raiser { client: &cluster.client, settings: &cluster.settings };
+    raiser.raise_above_backup(plan.now, revision, plan.options.allows_lower_revisions).await?;
     let done = write::all(cluster, plan, format, resume_hint).await?;
     show::done(done, format);
     Ok(())

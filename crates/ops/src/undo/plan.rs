@@ -27,6 +27,7 @@ pub struct RestoreOptions {
     /// Whether keys whose lease has expired are restored, without a lease.
     pub with_expired: bool,
     pub confirmation: Confirmation,
+    pub allows_lower_revisions: bool,
     diff: DiffOptions,
 }
 
@@ -52,7 +53,9 @@ impl RestoreOptions {
             return fail(USAGE_ERROR, "--with-expired and --skip-expired are mutually exclusive");
         }
         let diff = DiffOptions::read(flags)?;
-        Ok(Self { delete_new: flags.bool("delete-new"), with_expired, confirmation, diff })
+        let allows_lower_revisions = flags.bool("allow-lower-revisions");
+        let delete_new = flags.bool("delete-new");
+        Ok(Self { delete_new, with_expired, confirmation, allows_lower_revisions, diff })
     }
 }
 
@@ -193,7 +196,7 @@ fn is_lock(kv: &KeyValue) -> bool {
 }
 
 /// The kind of a Kubernetes object; `None` for any other key.
-fn kubernetes_kind(kv: &KeyValue) -> Option<String> {
+pub fn kubernetes_kind(kv: &KeyValue) -> Option<String> {
     let kind = match rusd_kube::metadata(&kv.value) {
         Ok(head) => format!("{} ({})", head["kind"].as_str()?, head["apiVersion"].as_str()?),
         Err(Error::Encrypted(_)) => "encrypted at rest".into(),

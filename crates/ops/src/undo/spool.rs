@@ -43,7 +43,7 @@ impl Spool {
         let mut file =
             self.file.into_inner().map_err(io::IntoInnerError::into_error).or_else(failed)?;
         file.seek(SeekFrom::Start(0)).or_else(failed)?;
-        Ok(Changes { file: BufReader::new(file), left: self.count })
+        Ok(Changes { file: BufReader::new(file), count: self.count, left: self.count })
     }
 }
 
@@ -71,10 +71,17 @@ fn failed<T>(error: io::Error) -> Outcome<T> {
 /// Yields the changes in the order in which they were added.
 pub struct Changes {
     file: BufReader<SpooledTempFile>,
+    count: u64,
     left: u64,
 }
 
 impl Changes {
+    /// Starts again with the first change.
+    pub fn rewind(&mut self) -> Outcome {
+        self.left = self.count;
+        self.file.rewind().or_else(failed)
+    }
+
     pub fn next(&mut self) -> Outcome<Option<Event>> {
         if self.left == 0 {
             return Ok(None);

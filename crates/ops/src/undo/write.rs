@@ -4,11 +4,12 @@
 //! before, so history is checked too.
 
 use super::cluster::Cluster;
-use super::limits::{BUSY, NO_SPACE};
+use super::limits::NO_SPACE;
 use super::plan::Plan;
 use super::progress::{Progress, report_skipped};
 use super::replay;
 use super::txn_size::TxnSize;
+use crate::backoff::BUSY;
 use rusd_client::pb::compare::{CompareResult, CompareTarget, TargetUnion};
 use rusd_client::pb::event::EventType;
 use rusd_client::pb::request_op::Request;
@@ -324,14 +325,14 @@ fn kv(change: &Event) -> &KeyValue {
 }
 
 /// Whether smaller transactions may succeed.
-fn is_too_large(failure: &RpcError) -> bool {
+pub fn is_too_large(failure: &RpcError) -> bool {
     failure.is(TOO_MANY_OPS)
         || failure.is(TOO_LARGE)
         || failure.text.contains("message larger than max")
 }
 
 /// Whether a retry may succeed: after an election, or on another member.
-fn is_transient(failure: &RpcError) -> bool {
+pub fn is_transient(failure: &RpcError) -> bool {
     let is_busy = failure.is(BUSY) || failure.is(DEADLINE_EXCEEDED);
     failure.is_timeout
         || is_busy

@@ -1,0 +1,160 @@
+//! Makes roles read-only on the source. Permissions are checked when a write is applied, so no
+//! write of their users follows the change in the log.
+
+use super::side::Side;
+use super::{Step, Stop, say};
+use rusd_client::pb::authpb::{Permission, permission::Type};
+use rusd_client::pb::{
+    AuthRoleGetRequest, AuthRoleGetResponse, AuthRoleGrantPermissionRequest,
+    AuthRoleGrantPermissionResponse, AuthRoleListRequest, AuthRoleListResponse, AuthStatusRequest,
+    AuthStatusResponse,
+};
+use rusd_ctl::client::{method, prefix_end};
+use rusd_gocompat::{quote, shell_quote};
+
+/// The permissions to take away.
+pub struct Freeze<'a> {
+    side: &'a Side<'a>,
+    roles: &'a [String],
+    /// Each with its role.
+    writable: Vec<(String, Permission)>,
+    /// The other roles that may write to the range, apart from root.
+    pub others: Vec<String>,
+}
+
+impl<'a> Freeze<'a> {
+    /// Checks that the roles can be frozen without affecting other keys. It changes nothing.
+    pub async fn plan(side: &'a Side<'a>, roles: &'a [String]) -> Step<Self> {
+        let mut freeze = Self { side, roles, writable: Vec::new(), others: Vec::new() };
+        if roles.is_empty() {
+            return Ok(freeze);
+        }
+        let status: AuthStatusResponse =
+            side.call(method::AUTH_STATUS.idempotent(), &AuthStatusRequest {}).await?;
+        if !status.enabled {
+            return Err(Stop::Failed(
+                "authentication is off on the source, so a role stops nobody. Stop the writers, \
+                 and omit --freeze-role"
+                    .into(),
+            ));
+        }
+        for role in roles {
+            if role == "root" {
+                return Err(Stop::Failed("the role root cannot be made read-only".into()));
+            }
+            let permissions = freeze.overlapping(role).await?;
+            if permissions.is_empty() {
+                let keys = &side.keys.described;
+                return Err(Stop::Failed(format!(
+                    "the role {} has no access to {keys}",
+                    quote(role)
+                )));
+            }
+            for permission in permissions.into_iter().filter(may_write) {
+                freeze.check(role, &permission)?;
+                freeze.writable.push((role.clone(), permission));
+            }
+        }
+        let all: AuthRoleListResponse =
+            side.call(method::ROLE_LIST, &AuthRoleListRequest {}).await?;
+        for role in all.roles.into_iter().filter(|role| role != "root" && !roles.contains(role)) {
+            if freeze.overlapping(&role).await?.iter().any(may_write) {
+                freeze.others.push(role);
+            }
+        }
+        Ok(freeze)
+    }
+
+    fn check(&self, role: &str, permission: &Permission) -> Step {
+        let keys = self.side.keys;
+        let ends_inside = match &permission.range_end[..] {
+            [] => true,
+            _ if keys.end == [0] => true,
+            end => end != [0] && end <= &keys.end[..],
+        };
+        let is_inside = (keys.key == [0] || keys.contains(&permission.key)) && ends_inside;
+        let problem = match permission.perm_type() {
+            _ if !is_inside => "also lets it write keys that are not copied",
+            Type::Write => "is for writing only, and freezing it would allow reads",
+            _ => return Ok(()),
+        };
+        Err(Stop::Failed(format!(
+            "the permission of the role {} for {} {problem}. Change the permission, or stop the \
+             writers and omit --freeze-role",
+            quote(role),
+            quote(&permission.key)
+        )))
+    }
+
+    /// A role's permissions that cover any key of the range.
+    async fn overlapping(&self, role: &str) -> Step<Vec<Permission>> {
+        let request = AuthRoleGetRequest { role: role.into() };
+        let mut found: AuthRoleGetResponse = self.side.call(method::ROLE_GET, &request).await?;
+        let keys = self.side.keys;
+        found.perm.retain(|it| {
+            keys.contains(&it.key)
+                || (it.key < keys.key && (it.range_end == [0] || it.range_end > keys.key))
+        });
+        Ok(found.perm)
+    }
+
+    /// Whether there is nothing to take away. Then only the operator can have stopped the writers.
+    pub fn is_empty(&self) -> bool {
+        self.writable.is_empty()
+    }
+
+    pub async fn apply(&self) -> Step {
+        for (role, permission) in &self.writable {
+            self.grant(role, Permission { perm_type: Type::Read.into(), ..permission.clone() })
+                .await?;
+        }
+        // etcd adds a permission instead of replacing it if the role has another with that key.
+        for role in self.roles {
+            if self.overlapping(role).await?.iter().any(may_write) {
+                return Err(Stop::Failed(format!("the role {} can still write", quote(role))));
+            }
+        }
+        Ok(())
+    }
+
+    pub async fn undo(&self) -> Step {
+        for (role, permission) in &self.writable {
+            self.grant(role, permission.clone()).await?;
+        }
+        Ok(())
+    }
+
+    async fn grant(&self, role: &str, permission: Permission) -> Step {
+        let request = AuthRoleGrantPermissionRequest { name: role.into(), perm: Some(permission) };
+        // It is not retried. A second grant could leave the first one in flight, to be applied
+        // after the opposite change.
+        let granting = self.side.call(method::ROLE_GRANT_PERMISSION, &request);
+        granting.await.map(|_: AuthRoleGrantPermissionResponse| ())
+    }
+
+    /// Prints the command that does what [`Self::undo`] does. It needs the credentials of root in
+    /// etcdctl's variables.
+    pub fn print_undo(&self) {
+        let endpoints = shell_quote(self.side.address());
+        let word = |bytes: &[u8]| shell_quote(String::from_utf8_lossy(bytes));
+        let command = |(role, it): &(String, Permission)| {
+            let (flag, end) = match &it.range_end[..] {
+                [] => ("", String::new()),
+                [0] => (" --from-key", String::new()),
+                end if end == prefix_end(&it.key) => (" --prefix", String::new()),
+                end => ("", format!(" {}", word(end))),
+            };
+            let key = word(if it.key == [0] { b"" } else { &it.key });
+            let role = shell_quote(role);
+            format!(
+                "etcdctl --endpoints={endpoints} role grant-permission{flag} -- {role} readwrite \
+                 {key}{end}"
+            )
+        };
+        say(format_args!("  {}", Vec::from_iter(self.writable.iter().map(command)).join(" && ")));
+    }
+}
+
+fn may_write(permission: &Permission) -> bool {
+    permission.perm_type() != Type::Read
+}

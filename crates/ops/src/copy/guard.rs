@@ -1,0 +1,83 @@
+//! Notices other writers on the target. If clients have moved to a standby without a promotion,
+//! the copier must stop, or it would overwrite what they write.
+
+use super::feed::{Feed, POLL_INTERVAL};
+use super::side::Side;
+use super::{Step, Stop};
+use rusd_client::pb::event::EventType;
+use std::collections::VecDeque;
+
+/// The commits that wait for their events. Those that write only the record never get any, so the
+/// watch is asked for progress once there are this many.
+const UNCONFIRMED_COMMITS: usize = 64;
+
+/// Compares the changes of the target's range with this copier's commits.
+pub struct Guard<'a> {
+    feed: Feed<'a>,
+    /// The revisions of the commits whose events may still arrive, oldest first.
+    commits: VecDeque<i64>,
+    /// Whether a deletion may be the expiry of a lease.
+    allows_deletions: bool,
+}
+
+impl<'a> Guard<'a> {
+    pub async fn open(side: &'a Side<'a>, after: i64, allows_deletions: bool) -> Step<Self> {
+        let feed = Feed::open(side, after, false).await?;
+        Ok(Self { feed, commits: VecDeque::new(), allows_deletions })
+    }
+
+    pub fn note_commit(&mut self, revision: i64) {
+        self.commits.push_back(revision);
+        if self.commits.len() > UNCONFIRMED_COMMITS {
+            self.feed.request_progress();
+        }
+    }
+
+    /// A key that someone else has changed. It looks at the events that have arrived, or waits for
+    /// all up to `revision`. No commit may be in flight.
+    pub async fn foreign_key(&mut self, revision: Option<i64>) -> Step<Option<Vec<u8>>> {
+        self.feed.receive_ready().await?;
+        loop {
+            while let Some(event) = self.feed.pop() {
+                let is_expiry = self.allows_deletions && event.r#type() == EventType::Delete;
+                let kv = event.kv.unwrap_or_default();
+                if self.commits.binary_search(&kv.mod_revision).is_err() && !is_expiry {
+                    return Ok(Some(kv.key));
+                }
+            }
+            let confirmed = self.commits.partition_point(|commit| *commit <= self.feed.complete);
+            self.commits.drain(..confirmed);
+            if revision.is_none_or(|revision| self.feed.complete >= revision) {
+                return Ok(None);
+            }
+            self.feed.request_progress();
+            self.feed.receive(POLL_INTERVAL).await?;
+        }
+    }
+}
+
+/// A key that has changed after a revision.
+pub async fn changed_key(
+    side: &Side<'_>,
+    after: i64,
+    allows_deletions: bool,
+) -> Step<Option<Vec<u8>>> {
+    let now = side.revision().await?;
+    let replay =
+        async { Guard::open(side, after, allows_deletions).await?.foreign_key(Some(now)).await };
+    match replay.await {
+        Err(Stop::Compacted) => newer_key(side, after).await,
+        changed => changed,
+    }
+}
+
+/// Finds a key that was written after a revision, without the history.
+async fn newer_key(side: &Side<'_>, revision: i64) -> Step<Option<Vec<u8>>> {
+    let mut listing = side.list(&side.keys.key, 0);
+    while let Some(kv) = listing.next().await? {
+        if kv.mod_revision > revision {
+            return Ok(Some(kv.key));
+        }
+    }
+    Ok(None)
+}

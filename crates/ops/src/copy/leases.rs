@@ -1,0 +1,346 @@
+//! Leases on the target. Their owners renew them at the source, and the copier may be down for
+//! longer than any TTL. So while the copy lasts, a leased key is attached to a *stand-in*: a lease
+//! that does not expire. The key is deleted when the source deletes it.
+//!
+//! At the end each key moves to a *real* lease, with the source's TTL and, if that is free, its ID.
+//! A TTL cannot be changed, which is why the stand-in has another ID. The copier renews the real
+//! leases until it exits.
+//!
+//! Grants and revocations cannot be part of a transaction. So each is first written to the lease's
+//! [`Entry`], and a stand-in's ID is never used again. Then a late revocation deletes no key.
+
+use super::record::STAND_IN_TTL_SECS;
+use super::side::{Lease, Side};
+use super::source::Source;
+use super::target::{Target, delete, put, touch};
+use super::{Step, Stop};
+use futures::{StreamExt, TryStreamExt, stream};
+use prost::Message;
+use rusd_client::pb::{
+    LeaseGrantRequest, LeaseGrantResponse, LeaseKeepAliveRequest, LeaseKeepAliveResponse,
+    LeaseLeasesRequest, LeaseLeasesResponse, LeaseRevokeRequest, LeaseRevokeResponse,
+};
+use rusd_ctl::client::{Client, LEASE_NOT_FOUND, method};
+use std::collections::{BTreeMap, BTreeSet, HashSet};
+use std::ops::Bound;
+use std::time::Duration;
+use tokio::sync::mpsc;
+use tokio::task::JoinSet;
+use tokio::time::{Instant, sleep, timeout};
+
+/// etcd's limit.
+const MAX_TTL_SECS: i64 = 9_000_000_000;
+/// Leases that are handled together, and requests that are in flight for them.
+const CHUNK_LEASES: usize = 100;
+const CONCURRENT_REQUESTS: usize = 32;
+/// How often the real leases are checked for renewal. The shortest TTL is two seconds.
+const RENEWAL_INTERVAL: Duration = Duration::from_millis(200);
+const RENEWAL_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// What stands for one lease of the source. An ID of 0 means none.
+#[derive(Clone, Copy, PartialEq, Message)]
+struct Entry {
+    #[prost(int64, tag = "1")]
+    source: i64,
+    #[prost(int64, tag = "2")]
+    ttl_secs: i64,
+    #[prost(int64, tag = "3")]
+    stand_in: i64,
+    #[prost(int64, tag = "4")]
+    real: i64,
+    /// A stand-in without keys, which may not be revoked yet.
+    #[prost(int64, tag = "5")]
+    retired: i64,
+}
+
+/// The leases of a copy.
+pub struct Leases<'a> {
+    side: &'a Side<'a>,
+    /// The prefix of the entries' keys.
+    prefix: Vec<u8>,
+    /// By the source's ID.
+    entries: BTreeMap<i64, Entry>,
+    /// The source's IDs for which a lease of the current kind is known to exist.
+    granted: HashSet<i64>,
+    /// Whether the source is a backup. It may be one of the target, whose leases are still alive.
+    is_restore: bool,
+    /// It runs once keys get real leases.
+    renewer: Option<Renewer>,
+    /// Where the search for unused stand-ins continues, and how many it owes.
+    swept_up_to: Option<i64>,
+    sweep_debt: usize,
+}
+
+impl<'a> Leases<'a> {
+    /// Reads the entries, and completes the revocations that were interrupted.
+    pub async fn load(target: &Target<'a>, is_restore: bool) -> Step<Self> {
+        let prefix = [&target.record.work_prefix()[..], b"lease/"].concat();
+        let mut entries = BTreeMap::new();
+        let mut listing = target.side.list_bookkeeping(&prefix);
+        while let Some(kv) = listing.next().await? {
+            let entry = Entry::decode(&kv.value[..]).map_err(|_| {
+                Stop::Failed("a lease's bookkeeping on the target is damaged".into())
+            })?;
+            entries.insert(entry.source, entry);
+        }
+        let retired = entries.values().map(|entry| entry.retired).filter(|id| *id != 0);
+        each(retired, |id| revoke(target.side, id)).await?;
+        Ok(Self {
+            side: target.side,
+            prefix,
+            entries,
+            granted: HashSet::new(),
+            is_restore,
+            renewer: None,
+            swept_up_to: None,
+            sweep_debt: 0,
+        })
+    }
+
+    /// The lease for a key that has `id` at the source. It must have been prepared.
+    pub fn on_target(&self, id: i64) -> i64 {
+        let target_id = self.current(id);
+        assert_eq!(id == 0, target_id == 0, "the lease {id:x} is not prepared");
+        target_id
+    }
+
+    fn current(&self, id: i64) -> i64 {
+        let entry = self.entries.get(&id).copied().unwrap_or_default();
+        if self.renewer.is_some() { entry.real } else { entry.stand_in }
+    }
+
+    /// Whether a key with the lease `found` on the target needs no other for the source's `wanted`.
+    pub fn is_same(&self, wanted: i64, found: i64) -> bool {
+        if wanted == 0 || found == 0 {
+            return wanted == found;
+        }
+        found == self.current(wanted) || (self.is_restore && found == wanted)
+    }
+
+    /// Makes sure that the target has a lease for each of the source's `ids`.
+    pub async fn prepare(
+        &mut self,
+        source: Option<&Source<'_>>,
+        target: &mut Target<'_>,
+        mut ids: BTreeSet<i64>,
+    ) -> Step {
+        ids.retain(|id| *id != 0 && !self.granted.contains(id));
+        let entries = each(ids, |id| self.choose(source, id)).await?;
+        self.store(target, &entries).await?;
+        let is_real = self.renewer.is_some();
+        let grants = Vec::from_iter(entries.iter().map(|entry| match is_real {
+            true => (entry.real, entry.ttl_secs),
+            false => (entry.stand_in, MAX_TTL_SECS.min(STAND_IN_TTL_SECS + entry.ttl_secs)),
+        }));
+        each(grants.iter(), |(id, ttl)| grant(self.side, *id, *ttl)).await?;
+        if let Some(renewer) = &self.renewer {
+            renewer.add(grants).await;
+        }
+        self.granted.extend(entries.iter().map(|entry| entry.source));
+        self.sweep_debt += 2 * entries.len();
+        Ok(())
+    }
+
+    /// Completes the entry of a lease with an ID of the current kind.
+    async fn choose(&self, source: Option<&Source<'_>>, id: i64) -> Step<Entry> {
+        let mut entry = Entry { source: id, ..self.entries.get(&id).copied().unwrap_or_default() };
+        if let Some(source) = source {
+            entry.ttl_secs = source.lease_ttl(id).await?;
+        }
+        if self.renewer.is_none() && entry.stand_in == 0 {
+            entry.stand_in = random_id();
+        }
+        if self.renewer.is_some() && entry.real == 0 {
+            let is_own = |lease: Lease| {
+                let is_inside = |key: &Vec<u8>| self.side.keys.contains(key);
+                let has_no_other_keys = lease.keys.is_some_and(|keys| keys.iter().all(is_inside));
+                self.is_restore && lease.ttl == entry.ttl_secs && has_no_other_keys
+            };
+            let is_usable = self.side.lease(id, self.is_restore).await?.is_none_or(is_own);
+            entry.real = if is_usable { id } else { random_id() };
+        }
+        Ok(entry)
+    }
+
+    async fn store(&mut self, target: &mut Target<'_>, entries: &[Entry]) -> Step {
+        let op = |entry: &Entry| put(self.key(entry), entry.encode_to_vec(), 0);
+        target.commit_all(entries.iter().map(op).collect()).await?;
+        self.entries.extend(entries.iter().map(|entry| (entry.source, *entry)));
+        Ok(())
+    }
+
+    fn key(&self, entry: &Entry) -> Vec<u8> {
+        [&self.prefix[..], format!("{:016x}", entry.source).as_bytes()].concat()
+    }
+
+    /// The keys of a stand-in.
+    async fn held_keys(&self, entry: Entry) -> Step<(Entry, Vec<Vec<u8>>)> {
+        let lease = match entry.stand_in {
+            0 => None,
+            id => self.side.lease(id, true).await?,
+        };
+        match lease.map(|lease| lease.keys) {
+            Some(None) => Err(Stop::Failed("the target does not list a lease's keys".into())),
+            keys => Ok((entry, keys.flatten().unwrap_or_default())),
+        }
+    }
+
+    /// Revokes stand-ins that have no keys.
+    async fn retire(&mut self, target: &mut Target<'_>, ids: impl Iterator<Item = i64>) -> Step {
+        let entries = ids.filter_map(|id| self.entries.get(&id)).filter(|it| it.stand_in != 0);
+        let retired =
+            Vec::from_iter(entries.map(|it| Entry { stand_in: 0, retired: it.stand_in, ..*it }));
+        self.store(target, &retired).await?;
+        each(&retired, |entry| revoke(self.side, entry.retired)).await.map(drop)
+    }
+
+    /// Removes some of the stand-ins whose keys are gone. It checks more of them than were granted
+    /// since the last call, so their number stays in proportion to the leases in use.
+    pub async fn sweep(&mut self, target: &mut Target<'_>) -> Step {
+        assert!(self.renewer.is_none(), "a real lease ends by itself");
+        let start = self.swept_up_to.map_or(Bound::Unbounded, Bound::Excluded);
+        let count = std::mem::take(&mut self.sweep_debt).max(CONCURRENT_REQUESTS);
+        let next = self.entries.range((start, Bound::Unbounded)).take(count);
+        let checked = each(next, |(_, entry)| self.held_keys(*entry)).await?;
+        self.swept_up_to = checked.get(count - 1).map(|(entry, _)| entry.source);
+        let unused = checked.iter().filter(|(_, keys)| keys.is_empty());
+        let unused = Vec::from_iter(unused.map(|(entry, _)| *entry));
+        self.retire(target, unused.iter().map(|entry| entry.source)).await?;
+        target.commit_all(unused.iter().map(|entry| delete(self.key(entry))).collect()).await?;
+        for entry in unused {
+            self.entries.remove(&entry.source);
+            self.granted.remove(&entry.source);
+        }
+        Ok(())
+    }
+
+    /// Moves all keys to real leases. From now on new keys get those, too.
+    pub async fn make_real(
+        &mut self,
+        source: Option<&Source<'_>>,
+        target: &mut Target<'_>,
+    ) -> Step {
+        self.renewer = Some(Renewer::start(self.side.cluster.client.clone()));
+        self.granted.clear();
+        let entries = Vec::from_iter(self.entries.values().copied());
+        target.record.has_real_leases = true;
+        for chunk in entries.chunks(CHUNK_LEASES) {
+            let held = each(chunk, |entry| self.held_keys(*entry)).await?;
+            let used = held.iter().filter(|(_, keys)| !keys.is_empty());
+            self.prepare(source, target, used.map(|(entry, _)| entry.source).collect()).await?;
+            let mut ops = Vec::new();
+            for (entry, keys) in held {
+                ops.extend(
+                    keys.into_iter().map(|key| touch(key, Some(self.on_target(entry.source)))),
+                );
+            }
+            target.commit_all(ops).await?;
+            self.retire(target, chunk.iter().map(|entry| entry.source)).await?;
+        }
+        // A lease without keys belongs to no prefix, but it is a part of everything.
+        if let Some(side) = source.and_then(Source::live).filter(|side| side.keys.key == [0]) {
+            let all: LeaseLeasesResponse =
+                side.call(method::LEASE_LEASES, &LeaseLeasesRequest {}).await?;
+            for chunk in all.leases.chunks(CHUNK_LEASES) {
+                self.prepare(source, target, chunk.iter().map(|lease| lease.id).collect()).await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// The number of real leases, and how many of them have another ID than at the source.
+    pub fn real_counts(&self) -> (usize, usize) {
+        let real = || self.entries.values().filter(|entry| entry.real != 0);
+        (real().count(), real().filter(|entry| entry.real != entry.source).count())
+    }
+}
+
+fn random_id() -> i64 {
+    rand::random_range(1..i64::MAX)
+}
+
+/// Sends a request for each item, several at a time, and returns the results in order.
+async fn each<I, T, F: Future<Output = Step<T>>>(
+    items: impl IntoIterator<Item = I>,
+    request: impl FnMut(I) -> F,
+) -> Step<Vec<T>> {
+    stream::iter(items).map(request).buffered(CONCURRENT_REQUESTS).try_collect().await
+}
+
+async fn grant(side: &Side<'_>, id: i64, ttl: i64) -> Step {
+    let request = LeaseGrantRequest { id, ttl };
+    match side.try_call::<_, LeaseGrantResponse>(method::LEASE_GRANT, &request).await {
+        Err(failure) if !failure.is("etcdserver: lease already exists") => Err(side.stop(failure)),
+        _ => Ok(()),
+    }
+}
+
+async fn revoke(side: &Side<'_>, id: i64) -> Step {
+    let request = LeaseRevokeRequest { id };
+    match side.try_call::<_, LeaseRevokeResponse>(method::LEASE_REVOKE, &request).await {
+        Err(failure) if !failure.is(LEASE_NOT_FOUND) => Err(side.stop(failure)),
+        _ => Ok(()),
+    }
+}
+
+/// Renews leases until it is dropped.
+struct Renewer {
+    /// Takes IDs with their TTLs in seconds.
+    added: mpsc::Sender<Vec<(i64, i64)>>,
+    _task: JoinSet<()>,
+}
+
+impl Renewer {
+    fn start(client: Client) -> Self {
+        let (added, mut received) = mpsc::channel::<Vec<(i64, i64)>>(1024);
+        let mut task = JoinSet::new();
+        task.spawn(async move {
+            // Each lease with its TTL, and when it was renewed. It may be older than its grant here.
+            let mut leases: Vec<(i64, Duration, Option<Instant>)> = Vec::new();
+            loop {
+                sleep(RENEWAL_INTERVAL).await;
+                while let Ok(more) = received.try_recv() {
+                    let ttl = |secs: i64| Duration::from_secs(secs.unsigned_abs());
+                    leases.extend(more.into_iter().map(|(id, secs)| (id, ttl(secs), None)));
+                }
+                let began = Instant::now();
+                let due = leases.iter_mut().filter(|(_, ttl, renewed)| {
+                    renewed.is_none_or(|renewed| began - renewed > *ttl / 4)
+                });
+                let due = Vec::from_iter(due);
+                let ids = Vec::from_iter(due.iter().map(|(id, ..)| *id));
+                // A lease that expires deletes its keys, and the guard notices that.
+                if !ids.is_empty()
+                    && timeout(RENEWAL_TIMEOUT, renew(&client, ids)).await == Ok(true)
+                {
+                    for (_, _, renewed) in due {
+                        *renewed = Some(began);
+                    }
+                }
+            }
+        });
+        Self { added, _task: task }
+    }
+
+    async fn add(&self, leases: Vec<(i64, i64)>) {
+        if !leases.is_empty() {
+            self.added.send(leases).await.expect("the task runs until this is dropped");
+        }
+    }
+}
+
+/// Returns whether all renewals were answered.
+async fn renew(client: &Client, ids: Vec<i64>) -> bool {
+    let count = ids.len();
+    let requests =
+        stream::iter(ids).map(|id| LeaseKeepAliveRequest { id }).chain(stream::pending());
+    let opened =
+        client.stream::<_, LeaseKeepAliveResponse>(method::LEASE_KEEP_ALIVE, requests, true, None);
+    let Ok(mut responses) = opened.await else { return false };
+    for _ in 0..count {
+        if !matches!(responses.message().await, Ok(Some(_))) {
+            return false;
+        }
+    }
+    true
+}

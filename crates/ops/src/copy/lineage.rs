@@ -1,0 +1,124 @@
+//! Notices a source that was restored from a backup, or replaced by another cluster. Its changes
+//! are no longer those that follow the target's state. Mirroring it would destroy the only copy of
+//! what it has lost.
+//!
+//! A cluster that is started with the same flags gets the same ID, and may have passed the old
+//! revision by the time that the copier returns. So several things must fit:
+//!
+//! | evidence | catches |
+//! |---|---|
+//! | the cluster ID | another cluster |
+//! | the revision and the Raft index never fall | a young or restored cluster |
+//! | the newest copied put, and the number of keys, at the record's revision | one that has caught up |
+//! | after a compaction: each revision took a log entry | a restore with `--bump-revision` |
+//! | after a compaction: the old keys of both sides | lost deletions, and an emptied range |
+
+use super::pairs::Pairs;
+use super::record::Record;
+use super::side::{Side, check_header};
+use super::source::Source;
+use super::target::Target;
+use super::{Step, Stop, replaced};
+use rusd_gocompat::quote;
+
+/// A member reads its index and its revision at slightly different times.
+const REVISION_TOLERANCE: i64 = 500;
+/// rusd adds 2^32 to the index when it restores a snapshot or takes over etcd's data.
+const INDEX_JUMP: u64 = 1 << 31;
+
+/// Notes where the source's log is.
+pub async fn note_log_position(source: &Side<'_>, record: &mut Record) -> Step {
+    // An index that has fallen is evidence for the next check, and must not be overwritten.
+    if let Some(status) = source.status().await?
+        && status.raft_applied_index > record.log_index
+    {
+        record.log_index = status.raft_applied_index;
+        record.log_revision = status.header.unwrap_or_default().revision;
+    }
+    Ok(())
+}
+
+/// Checks that the source continues the history of the record. Returns whether it still has all
+/// changes after the record's revision.
+pub async fn check(source: &Source<'_>, target: &Target<'_>) -> Step<bool> {
+    let Some(side) = source.live() else { return Ok(false) };
+    let record = &target.record;
+    let header = side.header().await?;
+    check_header(record.source_id, record.issued, header)?;
+    if record.revision == 0 {
+        return Ok(false);
+    }
+    let status = side.status().await?.filter(|_| record.log_index > 0);
+    // Only the member that has served the linearizable read is known to be current.
+    if status.as_ref().is_some_and(|it| it.header.unwrap_or_default().member_id != header.member_id)
+    {
+        return Err(Stop::Retry("the source has failed over".into()));
+    }
+    let index = status.map(|status| status.raft_index.max(status.raft_applied_index));
+    if let Some(index) = index.filter(|index| *index < record.log_index) {
+        return replaced(format!("its Raft index fell from {} to {index}", record.log_index));
+    }
+    match check_history(side, target).await {
+        Err(Stop::Compacted) => {}
+        checked => return checked.map(|()| true),
+    }
+    if let Some(entries) = index.map(|index| index - record.log_index) {
+        let revisions = header.revision - record.log_revision;
+        if entries >= INDEX_JUMP || revisions > entries.cast_signed() + REVISION_TOLERANCE {
+            return replaced(format!(
+                "its history is gone, and it claims {revisions} revisions in {entries} log entries"
+            ));
+        }
+    }
+    check_survivors(source, header.revision, target).await.map(|()| false)
+}
+
+/// Compares the source's state at the record's revision with what was copied.
+async fn check_history(source: &Side<'_>, target: &Target<'_>) -> Step {
+    let record = &target.record;
+    let count = source.count(record.revision).await?;
+    let is_comparable = record.is_exact && !record.has_real_leases;
+    if !record.newest_key.is_empty() {
+        let key = &record.newest_key;
+        let wanted = source.get(key, record.revision.max(record.newest_revision)).await?;
+        let found = target.side.get(key, 0).await?;
+        let is_same_put =
+            wanted.as_ref().is_none_or(|it| it.mod_revision == record.newest_revision);
+        let is_same_value = wanted.map(|it| it.value) == found.map(|it| it.value);
+        if is_comparable && !(is_same_put && is_same_value) {
+            return replaced(format!("{} is not what it was at that revision", quote(key)));
+        }
+    }
+    let copied = target.side.count(0).await?;
+    if is_comparable && count != copied {
+        let revision = record.revision;
+        return replaced(format!("it has {count} keys at revision {revision}, not {copied}"));
+    }
+    Ok(())
+}
+
+/// Compares the keys that the source has had since before the record's revision.
+async fn check_survivors(source: &Source<'_>, revision: i64, target: &Target<'_>) -> Step {
+    let record = &target.record;
+    let mut pairs = Pairs::new(source, revision, Some(target.side), &target.side.keys.key)?;
+    let mut has_survivor = false;
+    let mut has_copy = false;
+    while let Some((wanted, found)) = pairs.next().await? {
+        has_copy |= found.is_some();
+        let Some(kv) = wanted else { continue };
+        has_survivor |= found.is_some() && kv.create_revision <= record.issued;
+        if found.is_none() && kv.mod_revision <= record.revision && !record.has_real_leases {
+            return replaced(format!(
+                "it has an old key {}, which the target lacks",
+                quote(&kv.key)
+            ));
+        }
+        if kv.key == record.newest_key && kv.mod_revision < record.newest_revision {
+            return replaced(format!("{} has gone back to an older value", quote(&kv.key)));
+        }
+    }
+    if has_copy && !has_survivor {
+        return replaced("its history is gone, and it has none of the copied keys".into());
+    }
+    Ok(())
+}

@@ -1,0 +1,157 @@
+//! Shows what a copy will do, and refuses what would destroy keys unasked. All checks here come
+//! before the claim, so a mistyped command does not stop a copier that is running.
+
+use super::cli::{Mode, Request};
+use super::cut_over::{Fence, has_unreliable_watches, observe_quiet};
+use super::freeze::Freeze;
+use super::record::Record;
+use super::side::{Side, check_header};
+use super::source::Source;
+use super::target::{self, Found, foreign_write};
+use super::{Step, Stop, counted, say, sync};
+use crate::raise::Raising;
+use rusd_gocompat::quote;
+
+/// What was decided before the claim.
+pub struct Plan<'a> {
+    pub found: Found,
+    /// The record to begin with, unless the one that was found is continued.
+    pub fresh: Option<Record>,
+    pub raising: Raising,
+    /// The number of the source's keys.
+    pub count: i64,
+    /// Only a cut-over has one.
+    pub fence: Option<Fence<'a>>,
+}
+
+/// Prints the plan, and asks for a confirmation if keys will be lost.
+pub async fn make<'a>(
+    request: &'a Request,
+    source: &'a Source<'a>,
+    target: &Side<'_>,
+) -> Step<Plan<'a>> {
+    let (source_id, issued) = source.identity().await?;
+    let count = source.count(0).await?;
+    let found = target::find(target, &request.prefix).await?;
+    let present = target.count(0).await?;
+    let raising = target.raising().await?;
+    say(format_args!("Copy of {}", target.keys.described));
+    say(format_args!("  from {}: {} at revision {issued}", source.name(), counted(count, "key")));
+    let revision = found.read_at;
+    say(format_args!(
+        "  to {}: {} at revision {revision}",
+        target.address(),
+        counted(present, "key")
+    ));
+    say("Users, roles, passwords and limits are not copied.");
+
+    // A restore that was interrupted begins again, because it may be from another backup.
+    let continued = found.record.as_ref().filter(|it| !request.replaces && it.source_id != 0);
+    let mut is_destructive = false;
+    match (continued, source.live()) {
+        (Some(record), Some(side)) if record.foreign_key.is_empty() => {
+            check_header(record.source_id, record.issued, side.header().await?)?;
+            say(format_args!("Continuing from {}.", record.state()));
+        }
+        (Some(record), Some(_)) => return Err(foreign_write(record)),
+        (Some(_), None) => {
+            return Err(Stop::Refused(
+                "the target is a standby of a cluster. To overwrite it, add --replace".into(),
+            ));
+        }
+        (None, _) if present > 0 => {
+            is_destructive = check_present_keys(request, source, issued, count, target).await?;
+        }
+        (None, _) if count == 0 && request.mode != Mode::Follow => {
+            say("Warning: the source has no such keys. Check --prefix.");
+        }
+        (None, _) => {}
+    }
+    if revision < issued {
+        say("The target's revision will be raised above the source's. That cannot be undone.");
+        if !request.allows_lower_revisions {
+            let gap = issued.saturating_add(raising.margin()) - revision;
+            raising.check(gap).map_err(|error| target.stop_raising(error))?;
+        }
+    }
+    let fence = match source.live().filter(|_| request.mode != Mode::Once) {
+        Some(side) => plan_live(request, side).await?,
+        None => None,
+    };
+    if is_destructive && !request.is_confirmed && !request.is_dry_run {
+        crate::undo::show::confirm()?;
+    }
+    let fresh = continued.is_none().then(|| match &found.record {
+        // Its leases must still be found, and its keys keep their revisions.
+        Some(old) => Record { id: old.id, floor: old.floor, source_id, ..Record::default() },
+        None => Record { id: rand::random(), source_id, ..Record::default() },
+    });
+    Ok(Plan { found, fresh, raising, count, fence })
+}
+
+/// Compares the keys that the target has already. Returns whether any of them will be lost.
+async fn check_present_keys(
+    request: &Request,
+    source: &Source<'_>,
+    issued: i64,
+    count: i64,
+    target: &Side<'_>,
+) -> Step<bool> {
+    if count == 0 {
+        return Err(Stop::Refused(
+            "the source has no such keys, so the copy would only delete the target's. If you mean \
+             that, use `etcdctl del`"
+                .into(),
+        ));
+    }
+    // A follower that is restarted after a cut-over must not take the keys back.
+    if request.mode == Mode::Follow && !request.replaces {
+        return Err(Stop::Refused(
+            "the target has such keys, and is not a standby. Clients may be using them, for \
+             example after a cut-over. To overwrite them, add --replace"
+                .into(),
+        ));
+    }
+    let difference = sync::compare(source, issued, target, |_, _| true).await?;
+    let sync::Difference { equal, missing, changed, extra, .. } = difference;
+    say(format_args!(
+        "Keys to create: {missing}, to overwrite: {changed}, to delete: {extra}. Equal: {equal}."
+    ));
+    if changed + extra > 0 && !request.replaces {
+        return Err(Stop::Refused(format!(
+            "the target has {} of its own in this range. To overwrite or delete them, add --replace",
+            counted(changed + extra, "key")
+        )));
+    }
+    Ok(changed + extra > 0)
+}
+
+/// Checks what only a follower and a cut-over need of the source.
+async fn plan_live<'a>(request: &'a Request, source: &'a Side<'a>) -> Step<Option<Fence<'a>>> {
+    match source.status().await? {
+        Some(status) if has_unreliable_watches(&status.version) => say(format_args!(
+            "Warning: a watch of etcd {} can miss changes. A cut-over therefore compares all keys \
+             during its pause, and may need a longer --max-pause.",
+            status.version
+        )),
+        Some(_) => {}
+        None => say(
+            "Warning: the user may not read the source's status. So a restore of the source with \
+             --bump-revision may go unnoticed.",
+        ),
+    }
+    if request.mode != Mode::CutOver {
+        return Ok(None);
+    }
+    let freeze = Freeze::plan(source, &request.roles).await?;
+    for role in &freeze.others {
+        say(format_args!("Warning: the role {} can also write, and is not frozen.", quote(role)));
+    }
+    if freeze.is_empty() {
+        say("No role will be made read-only, so the writers must be stopped. Checking that.");
+        return Ok(Some(Fence::Stopped(observe_quiet(source).await?)));
+    }
+    let roles = Vec::from_iter(request.roles.iter().map(quote)).join(", ");
+    say(format_args!("At the end, {roles} will become read-only on the source."));
+    Ok(Some(Fence::Roles(freeze)))
+}

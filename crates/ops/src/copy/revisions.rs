@@ -1,0 +1,75 @@
+//! Keeps the target's revisions above the source's; `crate::raise` says why.
+//!
+//! The target's revision is raised before the first key is written, with a margin because the
+//! source goes on. If the source uses up the margin, the target is raised again, and the older keys
+//! are rewritten.
+
+use super::Step;
+use super::record::Record;
+use super::side::Side;
+use super::target::{Target, touch};
+use crate::raise::MAX_WRITTEN_GAP;
+use std::time::Duration;
+
+/// The margin counts as used up when less than this is left.
+pub const MIN_MARGIN: i64 = 1000;
+/// Keys that are rewritten in one transaction. Their values may be large.
+const TOUCHED_KEYS: usize = 100;
+/// How often a standby on etcd catches up with the source's revision.
+const KEEP_UP_INTERVAL: Duration = Duration::from_secs(1);
+
+pub fn padding_key(record: &Record) -> Vec<u8> {
+    [&record.work_prefix()[..], b"padding"].concat()
+}
+
+/// Gives every key of the target a revision well above `issued`, and records the lowest. Returns
+/// false if that is impossible, and allowed to be.
+pub async fn lift(
+    target: &mut Target<'_>,
+    issued: i64,
+    margin: i64,
+    allows_lower: bool,
+) -> Step<bool> {
+    let side = target.side;
+    // Half of the margin is enough, so that a repeated call does not rewrite everything again.
+    let threshold = issued.saturating_add(margin / 2);
+    let current = side.revision().await?;
+    if current <= threshold {
+        let key = padding_key(&target.record);
+        let raised =
+            side.raiser().raise((current, issued.saturating_add(margin)), &key, allows_lower);
+        if !raised.await.map_err(|error| side.stop_raising(error))? {
+            return Ok(false);
+        }
+    }
+    let mut floor = side.revision().await?;
+    let mut listing = side.list(&side.keys.key, 0);
+    let mut ops = Vec::new();
+    while let Some(kv) = listing.next().await? {
+        if kv.mod_revision <= threshold {
+            ops.push(touch(kv.key, None));
+        } else {
+            floor = floor.min(kv.mod_revision - 1);
+        }
+        if ops.len() == TOUCHED_KEYS {
+            target.commit_all(std::mem::take(&mut ops)).await?;
+        }
+    }
+    target.commit_all(ops).await?;
+    target.record.floor = floor;
+    target.commit(Vec::new()).await.map(|()| true)
+}
+
+/// Lets a standby on etcd keep up with the source's revision, which other tenants also advance.
+/// Otherwise the gap would be too large by the time that the standby is needed.
+pub async fn keep_up(source: &Side<'_>, target: &Side<'_>, padding_key: &[u8]) -> Step {
+    loop {
+        tokio::time::sleep(KEEP_UP_INTERVAL).await;
+        let issued = source.revision().await?;
+        let current = target.revision().await?;
+        if (0..=MAX_WRITTEN_GAP).contains(&(issued - current)) {
+            let padded = target.raiser().pad(current, issued + MIN_MARGIN, padding_key).await;
+            padded.map_err(|failure| target.stop(failure))?;
+        }
+    }
+}

@@ -1,0 +1,286 @@
+//! Requests to one cluster. They keep to `--rate`, and back off while the cluster is overloaded.
+//! Any other failure is left to the caller, which must check the source again after an outage.
+
+use super::record::BOOKKEEPING;
+use super::{Step, Stop, replaced};
+use crate::backoff::with_backoff;
+use crate::raise::{RaiseError, Raiser, Raising};
+use crate::undo::cli::KeyRange;
+use crate::undo::cluster::Cluster;
+use crate::undo::limits::NO_SPACE;
+use crate::undo::write::is_transient;
+use prost::Message;
+use rusd_client::pb::{
+    KeyValue, LeaseTimeToLiveRequest, LeaseTimeToLiveResponse, RangeRequest, RangeResponse,
+    ResponseHeader, StatusRequest, StatusResponse,
+};
+use rusd_ctl::client::{COMPACTED, LEASE_NOT_FOUND, Method, PERMISSION_DENIED, RpcError, method};
+use std::cell::Cell;
+use std::collections::VecDeque;
+use std::time::Duration;
+use tokio::time::{Instant, sleep_until};
+
+/// The keys in the first page of a listing.
+const MIN_PAGE_KEYS: i64 = 1000;
+/// etcd counts the rest of the range for each page. So that time stays linear, a listing has about
+/// this many pages at most.
+const MAX_PAGES: i64 = 200;
+const MAX_PAGE_KEYS: i64 = 50_000;
+
+/// Which end of the copy a cluster is.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Role {
+    Source,
+    Target,
+}
+
+/// One cluster, and the range that is copied.
+pub struct Side<'a> {
+    pub cluster: &'a Cluster,
+    pub keys: &'a KeyRange,
+    role: Role,
+    /// Bytes per second.
+    pub rate: Cell<Option<u64>>,
+    /// When the bytes so far are paid for.
+    paced_until: Cell<Instant>,
+    /// The cluster ID and the highest revision of the responses so far.
+    seen: Cell<Option<(u64, i64)>>,
+}
+
+impl<'a> Side<'a> {
+    pub fn new(cluster: &'a Cluster, keys: &'a KeyRange, role: Role, rate: Option<u64>) -> Self {
+        let paced_until = Cell::new(Instant::now());
+        Self { cluster, keys, role, rate: Cell::new(rate), paced_until, seen: Cell::new(None) }
+    }
+
+    /// Its URLs, for messages.
+    pub fn address(&self) -> String {
+        self.cluster.client.endpoints().join(",")
+    }
+
+    /// Classifies a failed request.
+    pub fn stop(&self, failure: RpcError) -> Stop {
+        let name = if self.role == Role::Source { "source" } else { "target" };
+        let message = format!("the {name} {}: {}", self.address(), failure.reason());
+        // A lease may have expired just before a write that needed it or one of its keys.
+        let passing = [NO_SPACE, LEASE_NOT_FOUND, "etcdserver: key not found"];
+        match &failure.text[..] {
+            COMPACTED => Stop::Compacted,
+            PERMISSION_DENIED if self.role == Role::Target => Stop::Failed(format!(
+                "{message}. The user must be allowed to write the range and the keys below \
+                 rusd.copy/; root is"
+            )),
+            text if is_transient(&failure) || passing.contains(&text) => Stop::Retry(message),
+            _ => Stop::Failed(message),
+        }
+    }
+
+    /// Waits until `bytes` more fit into `--rate`.
+    pub async fn pace(&self, bytes: usize) {
+        let Some(rate) = self.rate.get() else { return };
+        let start = self.paced_until.get().max(Instant::now());
+        self.paced_until.set(start + Duration::from_secs_f64(bytes as f64 / rate as f64));
+        sleep_until(start).await;
+    }
+
+    /// Sends a request.
+    pub async fn try_call<Q: Message + Clone, A: Message + Default>(
+        &self,
+        method: Method,
+        request: &Q,
+    ) -> Result<A, RpcError> {
+        let Cluster { client, settings, .. } = self.cluster;
+        with_backoff(|| client.call(method, request.clone(), settings.deadline())).await
+    }
+
+    /// Sends a request whose failure ends the step.
+    pub async fn call<A: Message + Default>(
+        &self,
+        method: Method,
+        request: &(impl Message + Clone),
+    ) -> Step<A> {
+        self.try_call(method, request).await.map_err(|failure| self.stop(failure))
+    }
+
+    /// Reads keys. The client reconnects by itself, so each response of a source must show that it
+    /// is still the same cluster.
+    pub async fn range(&self, request: &RangeRequest) -> Step<RangeResponse> {
+        let before = self.seen.get();
+        let response: RangeResponse = self.call(method::RANGE, request).await?;
+        self.observe(before, response.header.unwrap_or_default())?;
+        Ok(response)
+    }
+
+    fn observe(&self, before: Option<(u64, i64)>, header: ResponseHeader) -> Step {
+        if let Some((cluster_id, revision)) = before.filter(|_| self.role == Role::Source) {
+            check_header(cluster_id, revision, header)?;
+        }
+        let highest = self.seen.get().map_or(0, |(_, revision)| revision);
+        self.seen.set(Some((header.cluster_id, highest.max(header.revision))));
+        Ok(())
+    }
+
+    /// The header of a linearizable read.
+    pub async fn header(&self) -> Step<ResponseHeader> {
+        let request =
+            RangeRequest { key: self.keys.key.clone(), count_only: true, ..Default::default() };
+        Ok(self.range(&request).await?.header.unwrap_or_default())
+    }
+
+    /// The current revision.
+    pub async fn revision(&self) -> Step<i64> {
+        Ok(self.header().await?.revision)
+    }
+
+    /// The number of keys in the range at a revision; 0 is the current one.
+    pub async fn count(&self, revision: i64) -> Step<i64> {
+        let request = |keys: &KeyRange, revision| RangeRequest {
+            key: keys.key.clone(),
+            range_end: keys.end.clone(),
+            revision,
+            count_only: true,
+            ..RangeRequest::default()
+        };
+        let all = self.range(&request(self.keys, revision)).await?;
+        if !self.keys.contains(BOOKKEEPING) {
+            return Ok(all.count);
+        }
+        let revision =
+            if revision > 0 { revision } else { all.header.unwrap_or_default().revision };
+        let bookkeeping = self.range(&request(&KeyRange::prefixed(BOOKKEEPING), revision)).await?;
+        Ok(all.count - bookkeeping.count)
+    }
+
+    /// Reads single keys with their values at a revision; 0 is the current one.
+    pub async fn read(
+        &self,
+        keys: &[&[u8]],
+        revision: i64,
+    ) -> Result<Vec<Option<KeyValue>>, RpcError> {
+        let found = with_backoff(|| self.cluster.read(keys, revision)).await?;
+        self.pace(found.iter().flatten().map(Message::encoded_len).sum()).await;
+        Ok(found)
+    }
+
+    /// Reads one key.
+    pub async fn get(&self, key: &[u8], revision: i64) -> Step<Option<KeyValue>> {
+        let request = RangeRequest { key: key.to_vec(), revision, ..RangeRequest::default() };
+        Ok(self.range(&request).await?.kvs.pop())
+    }
+
+    /// The member's status; `None` if the user may not see it.
+    pub async fn status(&self) -> Step<Option<StatusResponse>> {
+        match self.call(method::STATUS, &StatusRequest {}).await {
+            Err(Stop::Failed(_)) => Ok(None),
+            status => status.map(Some),
+        }
+    }
+
+    /// Looks up a lease, with its keys if they are wanted.
+    pub async fn lease(&self, id: i64, keys: bool) -> Step<Option<Lease>> {
+        let request = LeaseTimeToLiveRequest { id, keys };
+        match self
+            .try_call::<_, LeaseTimeToLiveResponse>(method::LEASE_TIME_TO_LIVE, &request)
+            .await
+        {
+            Ok(lease) if lease.granted_ttl > 0 => {
+                Ok(Some(Lease { ttl: lease.granted_ttl, keys: Some(lease.keys) }))
+            }
+            Ok(_) => Ok(None),
+            Err(failure) if failure.is(LEASE_NOT_FOUND) => Ok(None),
+            Err(failure) if keys && failure.is(PERMISSION_DENIED) => {
+                Ok(Some(Lease { ttl: 0, keys: None }))
+            }
+            Err(failure) => Err(self.stop(failure)),
+        }
+    }
+
+    pub fn raiser(&self) -> Raiser<'a> {
+        Raiser { client: &self.cluster.client, settings: &self.cluster.settings }
+    }
+
+    /// How the cluster's revision can be raised.
+    pub async fn raising(&self) -> Step<Raising> {
+        self.raiser().method().await.map_err(|failure| self.stop(failure))
+    }
+
+    pub fn stop_raising(&self, error: RaiseError) -> Stop {
+        match error {
+            RaiseError::Request(failure) => self.stop(failure),
+            impossible => Stop::Refused(impossible.to_string()),
+        }
+    }
+
+    /// Lists the range from `first` on, without values and without any copier's bookkeeping.
+    pub fn list(&self, first: &[u8], revision: i64) -> Listing<'_> {
+        let request = RangeRequest {
+            key: first.to_vec(),
+            range_end: self.keys.end.clone(),
+            revision,
+            keys_only: true,
+            ..RangeRequest::default()
+        };
+        Listing::new(self, request)
+    }
+
+    /// Reads the current bookkeeping keys with a prefix.
+    pub fn list_bookkeeping(&self, prefix: &[u8]) -> Listing<'_> {
+        let KeyRange { key, end, .. } = KeyRange::prefixed(prefix);
+        Listing::new(self, RangeRequest { key, range_end: end, ..RangeRequest::default() })
+    }
+}
+
+/// Checks a response of the source against an ID and a revision that it had before.
+pub fn check_header(cluster_id: u64, revision: i64, header: ResponseHeader) -> Step {
+    if header.cluster_id != cluster_id {
+        return replaced(format!("its cluster ID is {:x}, not {cluster_id:x}", header.cluster_id));
+    }
+    if header.revision < revision {
+        return replaced(format!("its revision fell from {revision} to {}", header.revision));
+    }
+    Ok(())
+}
+
+/// A lease that exists.
+pub struct Lease {
+    /// The granted TTL in seconds.
+    pub ttl: i64,
+    /// `None` if the user may not see all of them.
+    pub keys: Option<Vec<Vec<u8>>>,
+}
+
+/// The keys of a range in order, with one page in memory.
+pub struct Listing<'a> {
+    side: &'a Side<'a>,
+    /// The request for the next page; `None` after the last.
+    next: Option<RangeRequest>,
+    page: VecDeque<KeyValue>,
+}
+
+impl<'a> Listing<'a> {
+    fn new(side: &'a Side<'a>, request: RangeRequest) -> Self {
+        let next = Some(RangeRequest { limit: MIN_PAGE_KEYS, ..request });
+        Self { side, next, page: VecDeque::new() }
+    }
+
+    pub async fn next(&mut self) -> Step<Option<KeyValue>> {
+        while self.page.is_empty()
+            && let Some(request) = self.next.take()
+        {
+            let response = self.side.range(&request).await?;
+            let bytes = response.encoded_len();
+            self.side.pace(bytes).await;
+            self.next = response.kvs.last().filter(|_| response.more).map(|last| {
+                // Half of the largest response, in case later keys are longer.
+                let room = self.side.cluster.settings.max_message_bytes.1 / 2;
+                let fitting = (room / (bytes / response.kvs.len()).max(1)).max(1) as i64;
+                let limit = (response.count / MAX_PAGES).clamp(request.limit, MAX_PAGE_KEYS);
+                let key = [&last.key[..], &[0]].concat();
+                RangeRequest { key, limit: limit.min(fitting), ..request.clone() }
+            });
+            let is_wanted = |kv: &KeyValue| !(request.keys_only && kv.key.starts_with(BOOKKEEPING));
+            self.page.extend(response.kvs.into_iter().filter(is_wanted));
+        }
+        Ok(self.page.pop_front())
+    }
+}

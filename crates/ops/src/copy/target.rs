@@ -1,0 +1,348 @@
+//! Writes to the target. Each transaction also writes the record, and requires that neither the
+//! record nor the owner key has changed. That gives three guarantees:
+//!
+//! - The record always describes the keys, wherever the copier is killed.
+//! - A copier cannot write after another one has claimed the range.
+//! - A transaction whose response was lost cannot be applied after a later one.
+
+use super::guard::{Guard, changed_key};
+use super::record::{RECORDS, Record, owner_key, record_key};
+use super::side::Side;
+use super::{Step, Stop};
+use crate::undo::cli::KeyRange;
+use crate::undo::write::is_too_large;
+use prost::Message;
+use rusd_client::pb::compare::{CompareResult, CompareTarget, TargetUnion};
+use rusd_client::pb::request_op::Request;
+use rusd_client::pb::{
+    Compare, DeleteRangeRequest, PutRequest, RequestOp, TxnRequest, TxnResponse,
+};
+use rusd_ctl::client::{RpcError, TOO_MANY_OPS, method, prefix_end};
+use rusd_gocompat::quote;
+
+/// A larger transaction of the source is split. etcd recommends no larger requests.
+const TXN_BYTES_MAX: usize = 10 << 20;
+/// What fits into the default of `--max-request-bytes`, beside the record and the compares.
+const DEFAULT_TXN_BYTES: usize = (3 << 19) - 4096;
+/// Independent changes are combined up to this size. Larger transactions would delay other clients.
+const BATCH: TxnLimit = TxnLimit { ops: 500, bytes: 1 << 20 };
+
+/// The size of a transaction.
+#[derive(Clone, Copy, Debug)]
+pub struct TxnLimit {
+    pub ops: usize,
+    pub bytes: usize,
+}
+
+/// A range on the target that this copier has claimed.
+pub struct Target<'a> {
+    pub side: &'a Side<'a>,
+    prefix: &'a [u8],
+    pub record: Record,
+    /// The revisions at which the record and the owner key were written last.
+    pub written_at: i64,
+    claimed_at: i64,
+    /// Lowered when the target rejects a request as too large.
+    max_bytes: usize,
+    /// Watches for other writers, if that is wanted.
+    guard: Option<Guard<'a>>,
+}
+
+/// The record of a range, as it was found before the claim.
+pub struct Found {
+    pub record: Option<Record>,
+    /// The revision at which it was created; 0 without one.
+    created_at: i64,
+    /// The target's revision before it was read.
+    pub read_at: i64,
+}
+
+/// Reads the record of a range.
+///
+/// # Errors
+/// Another copy covers a part of the range.
+pub async fn find(side: &Side<'_>, prefix: &[u8]) -> Step<Found> {
+    let mut found = Found { record: None, created_at: 0, read_at: side.revision().await? };
+    let mut records = side.list_bookkeeping(RECORDS);
+    while let Some(kv) = records.next().await? {
+        let other = kv.key.strip_prefix(RECORDS).unwrap_or_default();
+        if other == prefix {
+            found.record = Some(Record::read(&kv)?);
+            found.created_at = kv.create_revision;
+        } else if other.starts_with(prefix) || prefix.starts_with(other) {
+            return Err(Stop::Refused(format!(
+                "the target has an unfinished copy of {}, which overlaps this one. Finish that \
+                 first, or give the same --prefix",
+                KeyRange::prefixed(other).described
+            )));
+        }
+    }
+    Ok(found)
+}
+
+impl<'a> Target<'a> {
+    /// Becomes the only writer of the range. A `fresh` record replaces the one that was found.
+    pub async fn claim(
+        side: &'a Side<'a>,
+        prefix: &'a [u8],
+        found: &Found,
+        fresh: Option<Record>,
+    ) -> Step<Self> {
+        let created = |result: CompareResult, key: &[u8], end: Vec<u8>, revision| Compare {
+            result: result.into(),
+            target: CompareTarget::Create.into(),
+            key: key.to_vec(),
+            range_end: end,
+            target_union: Some(TargetUnion::CreateRevision(revision)),
+        };
+        let mut success = vec![put(owner_key(prefix), Vec::new(), 0)];
+        success.extend(fresh.map(|record| put(record_key(prefix), record.encode_to_vec(), 0)));
+        let compare = vec![
+            created(CompareResult::Equal, &record_key(prefix), Vec::new(), found.created_at),
+            created(CompareResult::Less, RECORDS, prefix_end(RECORDS), found.read_at + 1),
+        ];
+        let request = TxnRequest { compare, success, failure: Vec::new() };
+        let response: TxnResponse = side.call(method::TXN, &request).await?;
+        if !response.succeeded {
+            return Err(Stop::Retry("another copy has begun or ended meanwhile".into()));
+        }
+        Ok(Self {
+            side,
+            prefix,
+            record: Record::default(),
+            written_at: 0,
+            claimed_at: response.header.unwrap_or_default().revision,
+            max_bytes: TXN_BYTES_MAX,
+            guard: None,
+        })
+    }
+
+    /// Reads the record. It must be called after the claim, and after each failure.
+    pub async fn reload(&mut self) -> Step {
+        self.guard = None;
+        let keys = [owner_key(self.prefix), record_key(self.prefix)];
+        let found = self.side.read(&[&keys[0], &keys[1]], 0).await;
+        match &found.map_err(|failure| self.side.stop(failure))?[..] {
+            [Some(owner), Some(record)] if owner.mod_revision == self.claimed_at => {
+                self.record = Record::read(record)?;
+                self.written_at = record.mod_revision;
+                Ok(())
+            }
+            _ => Err(Stop::Refused(
+                "another `rusd copy` has taken over this range, or the target was restored".into(),
+            )),
+        }
+    }
+
+    /// The largest transaction. Nested transactions share the operations that their parent leaves
+    /// unused, so 4,032 changes fit into the default limit of 128.
+    pub fn limit(&self) -> TxnLimit {
+        let max_ops = self.side.cluster.max_txn_ops.get();
+        let half = max_ops / 2;
+        let ops = (half.saturating_sub(1) * half).max(max_ops.saturating_sub(1)).max(1);
+        TxnLimit { ops, bytes: self.max_bytes }
+    }
+
+    /// The size up to which independent changes are combined.
+    pub fn batch_limit(&self) -> TxnLimit {
+        let limit = self.limit();
+        TxnLimit { ops: limit.ops.min(BATCH.ops), bytes: limit.bytes.min(BATCH.bytes) }
+    }
+
+    /// Applies independent changes in as many transactions as they need. The record stays as it
+    /// is, so it must also be true while only some of them are applied.
+    pub async fn commit_all(&mut self, ops: Vec<RequestOp>) -> Step {
+        let limit = self.batch_limit();
+        let mut batch = Vec::new();
+        let mut bytes = 0;
+        for op in ops {
+            let size = op.encoded_len();
+            if !batch.is_empty() && (batch.len() == limit.ops || bytes + size > limit.bytes) {
+                self.commit(std::mem::take(&mut batch)).await?;
+                bytes = 0;
+            }
+            bytes += size;
+            batch.push(op);
+        }
+        if batch.is_empty() { Ok(()) } else { self.commit(batch).await }
+    }
+
+    /// Applies changes and writes `self.record`, atomically.
+    pub async fn commit(&mut self, ops: Vec<RequestOp>) -> Step {
+        let record = put(record_key(self.prefix), self.record.encode_to_vec(), 0);
+        self.send(record, ops).await?;
+        if let Some(guard) = &mut self.guard {
+            guard.note_commit(self.written_at);
+        }
+        self.check_guard(None).await
+    }
+
+    /// Fails if the range has changed since the record was written.
+    pub async fn check_untouched(&mut self) -> Step {
+        if !self.record.foreign_key.is_empty() {
+            return Err(foreign_write(&self.record));
+        }
+        match changed_key(self.side, self.written_at, self.record.has_real_leases).await? {
+            Some(key) => self.refuse_foreign(key).await,
+            None => Ok(()),
+        }
+    }
+
+    /// From now on, each commit also checks for other writers.
+    pub async fn start_guard(&mut self) -> Step {
+        // An old record's revision may be compacted.
+        self.commit(Vec::new()).await?;
+        self.guard = Some(Guard::open(self.side, self.written_at, false).await?);
+        Ok(())
+    }
+
+    /// Fails if the guard has seen another writer. With a revision, it first waits until the guard
+    /// has seen everything up to it.
+    pub async fn check_guard(&mut self, revision: Option<i64>) -> Step {
+        let Some(guard) = &mut self.guard else { return Ok(()) };
+        match guard.foreign_key(revision).await? {
+            Some(key) => self.refuse_foreign(key).await,
+            None => Ok(()),
+        }
+    }
+
+    /// Records that someone else has changed a key, and stops. If that was another copier, or a
+    /// transaction of this one whose response was lost, the record cannot be written, and the
+    /// error says so instead.
+    pub async fn refuse_foreign(&mut self, key: Vec<u8>) -> Step {
+        self.record.foreign_key = key;
+        let record = put(record_key(self.prefix), self.record.encode_to_vec(), 0);
+        self.send(record, Vec::new()).await?;
+        Err(foreign_write(&self.record))
+    }
+
+    /// Removes the bookkeeping. From then on the keys belong to the target's clients.
+    pub async fn finish(&mut self) -> Step {
+        let work = self.record.work_prefix();
+        let others = vec![delete(owner_key(self.prefix)), delete_range(prefix_end(&work), work)];
+        loop {
+            match self.send(delete(record_key(self.prefix)), others.clone()).await {
+                Err(Stop::Retry(reason)) => {
+                    // The response may be lost. Only a copier that has finished removes the record.
+                    let Ok(record) = self.side.get(&record_key(self.prefix), 0).await else {
+                        return Err(Stop::Failed(format!(
+                            "{reason}. All keys are copied, but the bookkeeping may remain. \
+                             `rusd copy --promote` removes it"
+                        )));
+                    };
+                    match record {
+                        None => return Ok(()),
+                        Some(record) if record.mod_revision == self.written_at => {}
+                        Some(_) => return Err(Stop::Retry(reason)),
+                    }
+                    tokio::time::sleep(super::RETRY_DELAY).await;
+                }
+                result => return result,
+            }
+        }
+    }
+
+    async fn send(&mut self, first: RequestOp, ops: Vec<RequestOp>) -> Step {
+        let unchanged = |key: Vec<u8>, revision| Compare {
+            result: CompareResult::Equal.into(),
+            target: CompareTarget::Mod.into(),
+            key,
+            range_end: Vec::new(),
+            target_union: Some(TargetUnion::ModRevision(revision)),
+        };
+        let count = ops.len();
+        let request = TxnRequest {
+            compare: vec![
+                unchanged(owner_key(self.prefix), self.claimed_at),
+                unchanged(record_key(self.prefix), self.written_at),
+            ],
+            success: nest(first, ops, self.side.cluster.max_txn_ops.get()),
+            failure: Vec::new(),
+        };
+        let bytes = request.encoded_len();
+        self.side.pace(bytes).await;
+        match self.side.try_call::<_, TxnResponse>(method::TXN, &request).await {
+            Ok(response) if response.succeeded => {
+                self.written_at = response.header.unwrap_or_default().revision;
+                Ok(())
+            }
+            Ok(_) => {
+                self.reload().await?;
+                Err(Stop::Retry("the target has applied a write whose response was lost".into()))
+            }
+            Err(failure) if is_too_large(&failure) => Err(self.shrink(&failure, count, bytes)),
+            Err(failure) => Err(self.side.stop(failure)),
+        }
+    }
+
+    /// Lowers the limits after the target has rejected `count` changes.
+    fn shrink(&mut self, failure: &RpcError, count: usize, bytes: usize) -> Stop {
+        let max_ops = &self.side.cluster.max_txn_ops;
+        if count <= 1 || max_ops.get() <= 2 {
+            return Stop::Failed(format!(
+                "the target rejects a request of {bytes} bytes with one key: {}. Raise its \
+                 --max-request-bytes or --max-txn-ops",
+                failure.reason()
+            ));
+        }
+        if failure.is(TOO_MANY_OPS) {
+            max_ops.set(max_ops.get() / 2);
+        } else if self.max_bytes.min(bytes) > DEFAULT_TXN_BYTES {
+            self.max_bytes = DEFAULT_TXN_BYTES;
+        } else {
+            self.max_bytes = self.max_bytes.min(bytes) / 2;
+        }
+        Stop::Retry(format!("the target needs smaller transactions ({})", failure.reason()))
+    }
+}
+
+/// The error for a record with a foreign key.
+pub fn foreign_write(record: &Record) -> Stop {
+    Stop::Refused(format!(
+        "{} was changed on the target, and not by the copier, so clients may be using the target. \
+         To keep its keys, run `rusd copy --promote`. To overwrite them, add --replace",
+        quote(&record.foreign_key)
+    ))
+}
+
+/// Arranges operations so that no level of the transaction exceeds `max_ops`.
+fn nest(first: RequestOp, ops: Vec<RequestOp>, max_ops: usize) -> Vec<RequestOp> {
+    let mut outer = vec![first];
+    if ops.len() < max_ops {
+        outer.extend(ops);
+        return outer;
+    }
+    let mut ops = ops.into_iter().peekable();
+    while ops.peek().is_some() {
+        let success = ops.by_ref().take((max_ops / 2).max(1)).collect();
+        let inner = TxnRequest { success, ..TxnRequest::default() };
+        outer.push(RequestOp { request: Some(Request::RequestTxn(inner)) });
+    }
+    outer
+}
+
+pub fn put(key: Vec<u8>, value: Vec<u8>, lease: i64) -> RequestOp {
+    let request = PutRequest { key, value, lease, ..PutRequest::default() };
+    RequestOp { request: Some(Request::RequestPut(request)) }
+}
+
+/// Gives a key a new revision without sending its value. It keeps its lease, unless one is given.
+pub fn touch(key: Vec<u8>, lease: Option<i64>) -> RequestOp {
+    let request = PutRequest {
+        key,
+        lease: lease.unwrap_or(0),
+        ignore_value: true,
+        ignore_lease: lease.is_none(),
+        ..PutRequest::default()
+    };
+    RequestOp { request: Some(Request::RequestPut(request)) }
+}
+
+pub fn delete(key: Vec<u8>) -> RequestOp {
+    delete_range(Vec::new(), key)
+}
+
+fn delete_range(range_end: Vec<u8>, key: Vec<u8>) -> RequestOp {
+    let request = DeleteRangeRequest { key, range_end, ..DeleteRangeRequest::default() };
+    RequestOp { request: Some(Request::RequestDeleteRange(request)) }
+}
