@@ -1,5 +1,6 @@
 //! Tests that compare rusd with a real etcd, or use data written by one.
 
 mod conformance;
+mod copy;
 mod etcd_files;
 mod mixed;

@@ -212,6 +212,9 @@ impl Runner {
                     format!("{}next {next}\n", records.iter().map(show::record).collect::<String>())
                 },
             ),
+            "before" => {
+                format!("revision {}\n", store.revision_before(words.number()).expect("readable"))
+            }
             // This shows the records that a snapshot would contain.
             "disk" => {
                 let (records, _) =

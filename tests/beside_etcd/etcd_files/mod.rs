@@ -35,7 +35,7 @@ mod platforms;
 mod preflight;
 mod rolling;
 mod rollout;
-mod round;
+pub mod round;
 mod tail;
 mod takeover;
 mod upgrade;

@@ -211,3 +211,42 @@ async fn a_restore_leaves_out_compacted_history_and_its_point_is_used_once() {
     assert_eq!(again.code, Some(1), "{again:?}");
     assert_has(&again.stderr, &["revisions will repeat"]);
 }
+
+#[tokio::test]
+async fn a_raised_revision_leaves_no_gap_in_the_backup() {
+    let store = Store::local();
+    let cluster = store.cluster(1, &[]).await;
+    let url = cluster.members[0].client_url();
+    let lease = etcdctl(&cluster, &["lease", "grant", "3600"]);
+    let lease = lease.split(' ').nth(1).expect("an id");
+    etcdctl(&cluster, &["put", "/blue/leased", "", "--lease", lease]);
+    store.wait_uploaded(1, put(&cluster, "/blue/key", "before").await).await;
+    let time = format!("--at-time={}", chrono::Utc::now().format("%F %T%.3f UTC"));
+    let body = r#"{"revision": "5000000000"}"#;
+    let raised = rusd_testkit::client::http_request(&url, "POST", "/v3/rusd/revisions/raise", body);
+    assert_eq!(raised.await.expect("a response").0, 200);
+    let last = put(&cluster, "/blue/key", "after").await;
+    compact(&cluster, last).await;
+    let timeline = store.wait_uploaded(1, last).await;
+    assert_eq!(timeline["windows"].as_array().expect("a list").len(), 1, "{timeline}");
+    store.output(&["backup", "verify", "URL"]);
+
+    let file = store.path("snapshot.db").display().to_string();
+    for (revision, value) in [(3, "before"), (777, "before"), (last - 1, "before"), (last, "after")]
+    {
+        let _ = std::fs::remove_file(&file);
+        store.output(&["restore", "URL", &format!("--to-revision={revision}"), "--output", &file]);
+        assert_has(
+            &store.output(&["snapshot", "check", &file]),
+            &[&format!("revision {revision},")],
+        );
+        assert_has(&store.output(&["snapshot", "get", &file, "/blue/key"]), &[value]);
+    }
+
+    etcdctl(&cluster, &["lease", "revoke", lease]);
+    let to = format!("--to={url}");
+    store.output(&["copy", "--from=URL", &time, &to, "--prefix=/blue/", "--replace", "--yes"]);
+    assert_has(&etcdctl(&cluster, &["get", "/blue/key"]), &["before"]);
+    let restored = etcdctl(&cluster, &["lease", "timetolive", lease, "--keys"]);
+    assert_has(&restored, &["TTL(3600s)", "/blue/leased"]);
+}

@@ -1,0 +1,96 @@
+//! `--cut-over`.
+
+use super::*;
+use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
+
+/// Enables authentication with a tenant `blue`, and returns the flags with which root copies.
+fn add_tenant(source: &Cluster) -> [String; 2] {
+    for line in [
+        "user add root:root-secret",
+        "user grant-role root root",
+        "role add blue",
+        "role grant-permission blue readwrite /blue/ --prefix",
+        "role add wide",
+        "role grant-permission wide readwrite / --prefix",
+        "user add blue:blue",
+        "user grant-role blue blue",
+        "auth enable",
+    ] {
+        let done = source.etcdctl(&Vec::from_iter(line.split(' ')));
+        assert_eq!(done.code, Some(0), "{line}: {done:?}");
+    }
+    let file = source.root().join("password");
+    std::fs::write(&file, "root-secret\r\n").expect("written");
+    ["--from-user=root".into(), format!("--from-password-file={}", file.display())]
+}
+
+fn tenant_can_write(source: &Cluster, key: &str) -> bool {
+    source.etcdctl(&["--user=blue:blue", "put", key, ""]).code == Some(0)
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_move_under_writes_loses_none() {
+    for kinds in [(Kind::Etcd, Kind::Rusd), (Kind::Rusd, Kind::Etcd)] {
+        let flags = ["--bcrypt-cost=4"];
+        let (source, target) = tokio::join!(start(kinds.0, 1, &flags), start(kinds.1, 1, &[]));
+        grant(&source, 7, 600).await;
+        write(&source, vec![put("/blue/leased", "", 7)]).await;
+        let [user, password] = add_tenant(&source);
+        let mut follower = follow(&source, &target, &[&user, &password]).await;
+        let acknowledged = AtomicUsize::new(0);
+        let endpoints = source.endpoints();
+        let (source_flag, target_flag) = (from(&source), to(&target));
+        let flags = [&source_flag, &target_flag, PREFIX, &user, &password, "--cut-over"];
+        let write_next = || {
+            let key = format!("/blue/n/{:05}", acknowledged.load(SeqCst));
+            let arguments = ["--user=blue:blue", "put", &key, ""];
+            let is_written = rusd_testkit::client::etcdctl(&endpoints, &arguments).code == Some(0);
+            acknowledged.fetch_add(usize::from(is_written), SeqCst);
+            is_written
+        };
+        assert!(write_next());
+        let done = std::thread::scope(|scope| {
+            scope.spawn(|| (0..2000).all(|_| write_next()));
+            expect(&flags, 1, "a client still writes to the source");
+            expect(&[&flags[..], &["--freeze-role=wide"]].concat(), 1, "keys that are not copied");
+            assert!(follower.exit_status().is_none(), "a refused command stops no follower");
+            // The limit is generous, because the machine may be busy.
+            let freeze = ["--freeze-role=blue", "--max-pause=1m"];
+            expect(&[&flags[..], &freeze].concat(), 0, "the role \"wide\" can also write")
+        });
+        assert!(!format!("{done:?}{}", follower.log()).contains("root-secret"));
+        assert_refuses(&mut follower, "has taken over").await;
+        assert_eq!(keys(&target, "/blue/n/").await.len(), acknowledged.load(SeqCst));
+        assert!(!tenant_can_write(&source, "/blue/late"));
+        assert_eq!(source.etcdctl(&["--user=root:root-secret", "auth", "disable"]).code, Some(0));
+        assert_copied(&source, &target, revision(&source).await).await;
+    }
+}
+
+#[tokio::test]
+async fn the_source_is_writable_after_a_failed_move() {
+    let flags = ["--bcrypt-cost=4"];
+    let (source, target) = tokio::join!(start(Kind::Rusd, 1, &flags), start(Kind::Rusd, 1, &[]));
+    grant(&source, 7, 600).await;
+    write(&source, vec![put("/blue/leased", "", 7)]).await;
+    let [user, password] = add_tenant(&source);
+    let (source_flag, target_flag) = (from(&source), to(&target));
+    let flags =
+        [&source_flag, &target_flag, PREFIX, &user, &password, "--cut-over", "--freeze-role=blue"];
+    let failed = expect(&[&flags[..], &["--max-pause=1ms"]].concat(), 1, "is writable again");
+    assert!(tenant_can_write(&source, "/blue/a"));
+    // A follower takes the leased keys back to leases that do not expire.
+    drop(follow(&source, &target, &[&user, &password]).await);
+    assert!(granted_ttl(&target, keys(&target, "/blue/leased").await[0].lease).await > 3600);
+
+    expect(&[&flags[..], &["--max-pause=1m"]].concat(), 0, "Leave the source read-only");
+    assert_eq!(keys(&target, "/blue/leased").await[0].lease, 7);
+    assert!(!tenant_can_write(&source, "/blue/b"));
+    // What an operator runs if the command was killed.
+    let printed = failed.stdout.lines().find_map(|line| line.strip_prefix("  etcdctl "));
+    let mut shell = Command::new("sh");
+    shell.arg("-c").arg(format!("\"$0\" {}", printed.expect("a command")));
+    shell.arg(rusd_testkit::tool("etcdctl")).env("ETCDCTL_USER", "root:root-secret");
+    assert_eq!(run(shell, TEST_TIMEOUT).code, Some(0));
+    assert!(tenant_can_write(&source, "/blue/b"));
+}

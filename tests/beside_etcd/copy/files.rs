@@ -1,0 +1,83 @@
+//! One tenant's backup and restore.
+
+use super::*;
+use crate::etcd_files::round::{restored, run_tool, save};
+
+fn object(name: &str) -> RequestOp {
+    let value =
+        format!(r#"{{"apiVersion":"v1","kind":"ConfigMap","metadata":{{"name":"{name}"}}}}"#);
+    put(&format!("/blue/configmaps/shop/{name}"), value, 0)
+}
+
+#[tokio::test]
+async fn both_servers_start_from_a_tenants_snapshot() {
+    let source = start(Kind::Etcd, 1, &[]).await;
+    fill(&source, "/blue/", 300).await;
+    grant(&source, 7, 600).await;
+    write(&source, vec![put("/blue/00007", "changed", 7)]).await;
+    fill(&source, "/green/", 3).await;
+    let file = source.root().join("blue.db");
+    let flags = [&from(&source), &format!("--to={}", file.display()), PREFIX];
+    expect(&flags, 0, "with 300 keys and 1 lease");
+    expect(&[flags[0], flags[1], "--prefix=/bleu/"], REFUSED, "no file was written");
+    for kind in [Kind::Etcd, Kind::Rusd] {
+        let cluster = restored(kind, &file, &[]).await;
+        assert_eq!(keys(&cluster, "/").await, keys(&source, "/blue/").await, "{kind:?}");
+        assert_eq!(revision(&cluster).await, revision(&source).await, "{kind:?}");
+        assert_eq!(granted_ttl(&cluster, 7).await, 600, "{kind:?}");
+    }
+}
+
+#[tokio::test]
+async fn a_restore_writes_only_the_difference() {
+    let cluster = start(Kind::Rusd, 1, &[]).await;
+    fill(&cluster, "/blue/same/", 20).await;
+    for id in [7, 8, 9] {
+        grant(&cluster, id, 600).await;
+        write(&cluster, vec![put(&format!("/blue/lease/{id}"), "", id)]).await;
+    }
+    write(&cluster, vec![object("a"), object("b"), object("c"), put("/green/key", "old", 0)]).await;
+    let saved = contents(&cluster).await;
+    let file = cluster.root().join("all.db");
+    save(&cluster, &file);
+    client(&cluster).lease.lease_revoke(LeaseRevokeRequest { id: 9 }).await.expect("revoked");
+    let accident = vec![
+        delete_prefix("/blue/configmaps/"),
+        delete_prefix("/blue/lease/8"),
+        put("/blue/extra", "", 0),
+        put("/green/key", "new", 0),
+    ];
+    let before = write(&cluster, accident).await;
+
+    let flags =
+        [&format!("--from={}", file.display()), &to(&cluster), PREFIX, "--replace", "--yes"];
+    expect(&flags[..3], REFUSED, "Keys to create: 5, to overwrite: 0, to delete: 1. Equal: 21.");
+    expect(&flags, 0, "wrote or deleted 6");
+    assert_eq!(contents(&cluster).await, saved);
+    assert_eq!(keys(&cluster, "/green/").await[0].value, "new");
+    assert!(keys(&cluster, "/blue/same/").await.iter().all(|kv| kv.mod_revision < before));
+    let leases = Vec::from_iter(keys(&cluster, "/blue/lease/").await.iter().map(|kv| kv.lease));
+    assert_eq!((leases, lease_ids(&cluster).await), (vec![7, 8, 9], vec![7, 8, 9]));
+    // A running API server would miss objects that share a revision.
+    let objects = keys(&cluster, "/blue/configmaps/").await;
+    assert!(objects.windows(2).all(|pair| pair[0].mod_revision != pair[1].mod_revision));
+    assert!(revision(&cluster).await < before + 100, "its own backup needs no raise");
+}
+
+#[tokio::test]
+async fn keys_from_a_snapshot_get_higher_revisions_in_a_younger_cluster() {
+    let source = start(Kind::Rusd, 1, &[]).await;
+    raise(&source, 500).await;
+    fill(&source, "/blue/", 3).await;
+    let file = source.root().join("all.db");
+    save(&source, &file);
+    let path = file.display().to_string();
+    for kind in [Kind::Rusd, Kind::Etcd] {
+        let (first, second) = tokio::join!(start(kind, 1, &[]), start(kind, 1, &[]));
+        let endpoints = format!("--endpoints={}", first.endpoints()[0]);
+        run_tool(rusd(), &["snapshot", "get", &path, PREFIX, "--put", "--yes", &endpoints]);
+        assert_copied(&source, &first, 501).await;
+        expect(&[&format!("--from={path}"), &to(&second), PREFIX], 0, "Compared 3 keys");
+        assert_copied(&source, &second, 501).await;
+    }
+}

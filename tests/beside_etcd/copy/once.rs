@@ -1,0 +1,108 @@
+//! A single copy.
+
+use super::*;
+use rusd_testkit::values::incompressible;
+
+#[tokio::test]
+async fn a_tenant_arrives_with_its_leases_and_higher_revisions() {
+    for kinds in [(Kind::Etcd, Kind::Rusd), (Kind::Rusd, Kind::Etcd)] {
+        let (source, target) = tokio::join!(start(kinds.0, 1, &[]), start(kinds.1, 1, &[]));
+        fill(&source, "/blue/", 2500).await;
+        fill(&source, "/green/", 3).await;
+        grant(&source, 7, 600).await;
+        grant(&source, 8, 600).await;
+        write(&source, vec![put("/blue/leased", "", 7), put("/green/leased", "", 8)]).await;
+        // Together they exceed the largest response that the copier accepts.
+        for number in 0..14 {
+            let value = incompressible(number, 1_400_000);
+            write(&source, vec![put(&format!("/blue/large/{number}"), value, 0)]).await;
+        }
+        fill(&target, "/red/", 3).await;
+        let (red, before) = (keys(&target, "/red/").await, revision(&target).await);
+        let flags = [&from(&source), &to(&target), PREFIX];
+
+        expect(&[&flags[..], &["--dry-run"]].concat(), 0, "passwords and limits are not copied");
+        assert_eq!(revision(&target).await, before);
+        expect(&flags, 0, "Compared 2515 keys, of which this command wrote or deleted 2515");
+        assert_copied(&source, &target, revision(&source).await).await;
+        assert_eq!((lease_ids(&target).await, granted_ttl(&target, 7).await), (vec![7], 600));
+        assert_eq!((keys(&target, "/red/").await, keys(&target, "/green/").await), (red, vec![]));
+    }
+}
+
+#[tokio::test]
+async fn the_targets_own_keys_and_leases_are_kept_unless_they_are_to_be_replaced() {
+    let (source, target) = tokio::join!(start(Kind::Rusd, 1, &[]), start(Kind::Rusd, 1, &[]));
+    grant(&source, 7, 600).await;
+    grant(&target, 7, 600).await;
+    write(&source, vec![put("/blue/same", "1", 0), put("/blue/leased", "new", 7)]).await;
+    let ops = ["same", "leased", "extra"].map(|name| put(&format!("/blue/{name}"), "1", 0));
+    write(&target, ops.into()).await;
+    let flags = [&from(&source), &to(&target), PREFIX];
+    let before = keys(&target, "/").await;
+    expect(&flags, REFUSED, "the target has 2 keys of its own");
+    expect(&[&flags[..], &["--replace"]].concat(), 1, "not confirmed");
+    let typo = [flags[0], flags[1], "--prefix=/blue/e", "--replace", "--yes"];
+    expect(&typo, REFUSED, "the source has no such keys");
+    assert_eq!(keys(&target, "/").await, before);
+
+    expect(&[&flags[..], &["--replace", "--yes"]].concat(), 0, "Leases with a new ID");
+    assert_eq!(contents(&target).await, contents(&source).await);
+    let copied = keys(&target, "/blue/").await;
+    assert!(copied.iter().all(|kv| kv.mod_revision > 1000 && kv.lease != 7), "{copied:?}");
+    expect(&[flags[0], &to(&source), PREFIX], REFUSED, "the same cluster");
+    assert_eq!(keys(&source, "rusd.copy/").await, []);
+}
+
+#[tokio::test]
+async fn everything_is_copied_within_the_targets_small_limits() {
+    let limits = ["--max-txn-ops=6", "--max-request-bytes=20000"];
+    let (source, target) = tokio::join!(start(Kind::Rusd, 1, &[]), start(Kind::Etcd, 1, &limits));
+    fill(&source, "/blue/", 200).await;
+    for number in 0..10 {
+        write(&source, vec![put(&format!("/blue/large/{number}"), [7; 15_000], 0)]).await;
+    }
+    write(&source, vec![put("zzz", "", 0)]).await;
+    grant(&source, 9, 600).await;
+    expect(&[&from(&source), &to(&target)], 0, "Compared 211 keys");
+    assert_copied(&source, &target, revision(&source).await).await;
+    assert_eq!((keys(&target, "zzz").await.len(), lease_ids(&target).await), (1, vec![9]));
+}
+
+#[tokio::test]
+async fn a_gap_that_etcd_cannot_close_needs_a_decision() {
+    let (source, target) = tokio::join!(start(Kind::Rusd, 1, &[]), start(Kind::Etcd, 1, &[]));
+    raise(&source, 1_000_000_000).await;
+    fill(&source, "/blue/", 3).await;
+    let flags = [&from(&source), &to(&target), PREFIX, "--allow-lower-revisions"];
+    expect(&flags[..3], REFUSED, "--bump-revision=1000010000 --mark-compacted");
+    assert_eq!(revision(&target).await, 1);
+    expect(&flags, 0, "Restart every client");
+    assert_copied(&source, &target, 0).await;
+}
+
+#[test]
+fn flags_without_an_effect_are_refused() {
+    let both = "--from=http://127.0.0.1:1 --to=http://127.0.0.1:1";
+    for (flags, part) in [
+        ("--to=x.db", "missing --from"),
+        ("--from=x.db", "missing --to"),
+        ("--from=x.db --to=127.0.0.1:1", "is ambiguous"),
+        ("--from=x.db --to=http://127.0.0.1:1 --follow", "a cluster on both sides"),
+        ("--from=x.db --to=y.db --at-time=today", "needs a continuous backup"),
+        ("--from=x.db --to=y.db --replace", "needs a cluster as --to"),
+        ("--from=x.db --to=http://root:secret@127.0.0.1:1", "must not hold a password"),
+        (&format!("{both} --from-user=root:secret"), "takes only a name"),
+        (&format!("{both} --to-user=root"), "needs a password"),
+        (&format!("{both} --user=root:secret"), "does not say which cluster"),
+        (&format!("{both} --to-cacert=ca.crt"), "must begin with https://"),
+        (&format!("{both} --freeze-role=blue"), "needs --cut-over"),
+        (&format!("{both} --cut-over --freeze-role="), "needs a role"),
+        (&format!("{both} --follow --cut-over"), "mutually exclusive"),
+        (&format!("{both} --promote"), "only the standby"),
+        (&format!("{both} --rate=fast"), "takes a size"),
+    ] {
+        let done = expect(&Vec::from_iter(flags.split(' ')), 2, part);
+        assert!(!done.stderr.contains("secret"), "{done:?}");
+    }
+}

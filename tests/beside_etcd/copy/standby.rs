@@ -1,0 +1,182 @@
+//! `--follow` and `--promote`.
+
+use super::*;
+use crate::etcd_files::round::{run_tool, save};
+use rusd_testkit::client::http_request;
+use rusd_testkit::tool;
+use std::path::Path;
+
+async fn metric(port: u16, name: &str) -> Option<f64> {
+    let (_, page) =
+        http_request(&format!("http://127.0.0.1:{port}"), "GET", "/metrics", "").await?;
+    page.lines().find_map(|line| line.strip_prefix(name)?.trim().parse().ok())
+}
+
+#[tokio::test]
+async fn transactions_arrive_whole_and_nothing_is_copied_twice() {
+    let (source, target) = tokio::join!(start(Kind::Etcd, 1, &[]), start(Kind::Rusd, 1, &[]));
+    fill(&source, "/blue/many/", 1000).await;
+    fill(&source, "/blue/kept/", 10).await;
+    let follower = follow(&source, &target, &[]).await;
+    let mut events = Events::from(&target, revision(&target).await + 1).await;
+    let full = (0..128).map(|number| put(&format!("/blue/full/{number}"), [1; 10_000], 0));
+    write(&source, full.collect()).await;
+    write(&source, vec![delete_prefix("/blue/many/"), put("/blue/zzz", "", 0)]).await;
+    let changed = events.until("/blue/zzz").await;
+    for (prefix, count) in [("/blue/full/", 128), ("/blue/many/", 1000)] {
+        let part =
+            Vec::from_iter(changed.iter().filter(|kv| kv.key.starts_with(prefix.as_bytes())));
+        assert_eq!(part.len(), count);
+        assert!(part.iter().all(|kv| kv.mod_revision == part[0].mod_revision), "{prefix} is split");
+    }
+
+    drop(follower);
+    write(&source, vec![delete_prefix("/blue/kept/00001"), put("/blue/kept/00002", "new", 0)])
+        .await;
+    write(&source, vec![put("/blue/kept/00003", "3", 0), put("/blue/zzzz", "", 0)]).await;
+    compact(&source).await;
+    let _follower = follow(&source, &target, &[]).await;
+    let changed = Vec::from_iter(events.until("/blue/zzzz").await.into_iter().map(|kv| kv.key));
+    assert_eq!(changed, ["/blue/kept/00001", "/blue/kept/00002", "/blue/zzzz"]);
+    wait_equal(&source, &target).await;
+}
+
+#[tokio::test]
+async fn leased_keys_outlast_the_copier_and_expire_after_a_promotion() {
+    for kind in [Kind::Rusd, Kind::Etcd] {
+        let (mut source, target) = tokio::join!(start(Kind::Rusd, 1, &[]), start(kind, 1, &[]));
+        grant(&source, 6, 600).await;
+        write(&source, vec![put("/blue/kept", "", 0), put("/blue/revoked", "", 6)]).await;
+        let port = rusd_testkit::ports::free();
+        let mut follower =
+            follow(&source, &target, &[&format!("--listen-metrics=127.0.0.1:{port}")]).await;
+        client(&source).lease.lease_revoke(LeaseRevokeRequest { id: 6 }).await.expect("revoked");
+        let is_swept = || async {
+            let ids = lease_ids(&target).await;
+            let ttls = futures::future::join_all(ids.iter().map(|id| granted_ttl(&target, *id)));
+            ttls.await.iter().all(|ttl| *ttl < 3600).then_some(())
+        };
+        eventually("the end of the stand-in", is_swept).await;
+
+        grant(&source, 7, 5).await;
+        let issued = write(&source, vec![put("/blue/leased", "", 7)]).await;
+        let has_it = || async {
+            (metric(port, "rusd_copy_source_revision").await? >= issued as f64).then_some(())
+        };
+        eventually("the leased key", has_it).await;
+        source.kill(0);
+        let lags =
+            || async { metric(port, "rusd_copy_lag_seconds").await.filter(|lag| *lag > 6.0) };
+        eventually("a lag beyond the TTL", lags).await;
+        assert_eq!(keys(&target, "/blue/").await.len(), 2);
+
+        let flags = [&to(&target), PREFIX, "--promote"];
+        expect(&flags, 0, &format!("has the source's revision {issued}, as of 20"));
+        let expired = || async { Some(keys(&target, "/blue/").await).filter(|kvs| kvs.len() == 1) };
+        assert!(eventually("the expiry", expired).await[0].mod_revision > issued + 1000);
+        expect(&flags, 1, "not a standby");
+        // The old source returns, and must not take the keys back.
+        source.start(0);
+        assert_refuses(&mut follower, "has taken over").await;
+        assert_refuses(&mut spawn_follower(&source, &target, &[]), "is not a standby").await;
+        assert_eq!(keys(&target, "rusd.copy/").await, []);
+    }
+}
+
+#[tokio::test]
+async fn a_copier_gives_way_to_another_and_to_a_client() {
+    let (source, target) = tokio::join!(start(Kind::Rusd, 1, &[]), start(Kind::Rusd, 1, &[]));
+    fill(&source, "/blue/", 3).await;
+    let mut first = follow(&source, &target, &[]).await;
+    expect(&[&from(&source), &to(&target), "--prefix=/"], REFUSED, "overlaps this one");
+    first.signal(libc::SIGSTOP);
+    write(&source, vec![put("/blue/key", "old", 0)]).await;
+    let mut second = follow(&source, &target, &[]).await;
+    write(&source, vec![put("/blue/key", "new", 0)]).await;
+    wait_equal(&source, &target).await;
+    let before = keys(&target, "/blue/").await;
+    first.signal(libc::SIGCONT);
+    assert_refuses(&mut first, "has taken over").await;
+    assert_eq!(keys(&target, "/blue/").await, before);
+
+    write(&target, vec![put("/blue/foreign", "", 0)]).await;
+    assert_refuses(&mut second, "\"/blue/foreign\" was changed on the target").await;
+    assert_refuses(&mut spawn_follower(&source, &target, &[]), "\"/blue/foreign\"").await;
+    drop(follow(&source, &target, &["--replace", "--yes"]).await);
+    wait_equal(&source, &target).await;
+
+    // A write while the copier is down, whose history is gone.
+    write(&target, vec![put("/blue/unseen", "", 0)]).await;
+    compact(&target).await;
+    assert_refuses(&mut spawn_follower(&source, &target, &[]), "\"/blue/unseen\"").await;
+}
+
+#[tokio::test]
+async fn the_keys_are_lifted_when_the_sources_revision_passes_them() {
+    let (source, target) = tokio::join!(start(Kind::Rusd, 1, &[]), start(Kind::Rusd, 1, &[]));
+    fill(&source, "/blue/", 3).await;
+    let _follower = follow(&source, &target, &[]).await;
+    raise(&source, 5_000_000_000).await;
+    let is_lifted = || async {
+        keys(&target, "/blue/").await.iter().all(|kv| kv.mod_revision > 5_000_000_000).then_some(())
+    };
+    eventually("higher revisions", is_lifted).await;
+    write(&source, vec![put("/blue/later", "", 0)]).await;
+    wait_equal(&source, &target).await;
+}
+
+/// Gives the only member other data under the same flags, and so the same cluster ID.
+async fn replace(cluster: &mut Cluster, kind: Kind, restore: Option<(&Path, &[&str])>) {
+    cluster.kill(0);
+    let member = &cluster.members[0];
+    std::fs::remove_dir_all(&member.data_dir).expect("removed");
+    if let Some((snapshot, more)) = restore {
+        let flags = [
+            format!("--data-dir={}", member.data_dir.display()),
+            format!("--initial-cluster={}", cluster.initial_cluster),
+            format!("--initial-advertise-peer-urls={}", member.peer_url()),
+        ];
+        let first = ["snapshot", "restore", snapshot.to_str().expect("UTF-8"), "--name=m0"];
+        let arguments = [&first[..], &flags.each_ref().map(String::as_str), more].concat();
+        run_tool(if kind == Kind::Rusd { rusd() } else { tool("etcdutl") }, &arguments);
+    }
+    cluster.start(0);
+    cluster.wait_all().await;
+}
+
+#[tokio::test]
+async fn a_restored_or_replaced_source_is_not_mirrored() {
+    for kind in [Kind::Rusd, Kind::Etcd] {
+        let (mut source, target) = tokio::join!(start(kind, 1, &[]), start(Kind::Rusd, 1, &[]));
+        fill(&source, "/blue/old/", 5).await;
+        let snapshot = source.root().join("old.db");
+        save(&source, &snapshot);
+        fill(&source, "/blue/new/", 5).await;
+        let mut follower = follow(&source, &target, &[]).await;
+        let copied = keys(&target, "/blue/").await;
+        replace(&mut source, kind, None).await;
+        assert_refuses(&mut follower, "restored or replaced").await;
+
+        // From here on the copier is down until the source has passed its old revision and index.
+        let bump = ["--bump-revision=1000000", "--mark-compacted"];
+        for (restore, is_compacted) in [
+            (None, false),
+            (None, true),
+            (Some((&*snapshot, &[][..])), false),
+            (Some((&*snapshot, &bump[..])), true),
+        ] {
+            replace(&mut source, kind, restore).await;
+            for number in 0..30 {
+                write(&source, vec![put("/other", number.to_string(), 0)]).await;
+            }
+            if is_compacted {
+                compact(&source).await;
+            }
+            assert_refuses(&mut spawn_follower(&source, &target, &[]), "restored or replaced")
+                .await;
+            assert_eq!(keys(&target, "/blue/").await, copied, "{kind:?} {restore:?}");
+        }
+        let _follower = follow(&source, &target, &["--replace", "--yes"]).await;
+        wait_equal(&source, &target).await;
+    }
+}
