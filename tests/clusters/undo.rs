@@ -316,6 +316,34 @@ async fn a_key_that_is_changed_meanwhile_is_left_alone() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn without_kubernetes_plain_undo_lists_deletions_with_commands_that_work() {
+    for (cluster, name) in both().await {
+        let client = Client::long_timeout(&cluster.members[0].client_url());
+        let ended = undo(&cluster, &[]);
+        assert_eq!((ended.code, &ended.stdout[..]), (Some(0), "No deletions since revision 1.\n"));
+        let keys = ["/config/a", "/config/b", "single"];
+        for key in keys {
+            client.put(key, "1").await.expect("a put");
+        }
+        delete(&client, "/config/").await;
+        assert_eq!(cluster.etcdctl(&["del", "single"]).code, Some(0));
+        let ended = undo(&cluster, &[]);
+        let commands = ended.stdout.lines().filter_map(|line| line.strip_prefix("  rusd undo "));
+        let commands = Vec::from_iter(commands);
+        let expected = ["--to-revision=5 single", "--to-revision=4 --prefix=/config/"];
+        assert_eq!((ended.code, &commands[..]), (Some(0), &expected[..]), "{name}: {ended:?}");
+        assert!(undo(&cluster, &["-w", "json"]).stdout.contains(expected[1]), "{name}");
+        for command in commands {
+            let arguments = Vec::from_iter(command.split(' ').chain(["--yes"]));
+            assert_eq!(undo(&cluster, &arguments).code, Some(0), "{name}: {command}");
+        }
+        for key in keys {
+            assert_eq!(client.get(key).await.expect("a read"), Some(b"1".into()), "{name}: {key}");
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn after_a_compaction_a_backup_has_them() {
     for (cluster, name) in both().await {
         let client = Client::long_timeout(&cluster.members[0].client_url());

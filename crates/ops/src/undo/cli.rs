@@ -67,7 +67,8 @@ pub static UNDO: Command = Command {
     about: "Revert deleted or changed keys in a running rusd or etcd cluster",
     details: "The cluster keeps old revisions until the next compaction; anything older is only \
         in backups (--backup, or rusd snapshot get). Without --to-revision or --before, \
-        the most recent deletes are listed, each with the revision before it.\n\n\
+        the most recent deletes are listed, each with the revision before it. Plain `rusd undo` lists \
+        those of all keys, each with its command.\n\n\
         The differences between the current and the old state are shown and applied after \
         confirmation. A key that is modified concurrently is skipped. Keys created since \
         that revision are kept unless --delete-new is given.\n\n\
@@ -375,7 +376,7 @@ impl KeyRange {
             (.., []) => fail(
                 USAGE_ERROR,
                 "missing keys: give a key, a prefix such as --prefix=/config/, or --prefix= for \
-                 all keys. For Kubernetes, plain `rusd undo` lists accidents",
+                 all keys. Plain `rusd undo` lists recent deletions",
             ),
             (.., [key, ..]) if key.is_empty() => {
                 fail(USAGE_ERROR, "the key must not be empty; --prefix= means all keys")

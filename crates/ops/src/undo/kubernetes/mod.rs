@@ -35,7 +35,7 @@ pub use request::is_requested;
 use super::cli::KeyRange;
 use super::past::{Past, prefer_local_backup};
 use super::plan::Confirmation;
-use super::{OpenRecords, accidents, connect, format, limits};
+use super::{OpenRecords, accidents, connect, format, limits, recent};
 use crate::status::local::{FindLocal, apply_by_default};
 use graph::Graph;
 use health::Health;
@@ -56,7 +56,14 @@ pub async fn run(mut call: Invocation, open: OpenRecords, find: FindLocal) -> Ou
     let format = format(&settings)?;
     let cluster = if is_offline { None } else { Some(connect(&settings).await?) };
     let cluster = cluster.as_ref();
-    let root = request.locate(cluster, call.flags.is_set("etcd-prefix")).await?;
+    if let Some(cluster) = cluster
+        && !request.find_prefix(cluster, call.flags.is_set("etcd-prefix")).await?
+        && request.is_list()
+        && source_flags.is_empty()
+    {
+        return recent::list_all(cluster, format).await;
+    }
+    let root = request.locate(cluster).await?;
     let mut retention = None;
     if let Some(cluster) = cluster {
         let backup = local.and_then(|local| local.backup);

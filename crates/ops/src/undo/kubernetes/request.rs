@@ -156,24 +156,23 @@ impl Request {
             && variables.iter().all(|name| call.variable(name).is_empty())
     }
 
-    /// Settles the prefix, and returns the key of the Namespace or the object, if one is named.
-    pub async fn locate(
-        &mut self,
-        cluster: Option<&Cluster>,
-        has_prefix: bool,
-    ) -> Outcome<Option<String>> {
-        if let Some(cluster) = cluster {
-            let keys = KeyRange::prefixed(format!("{}namespaces/", self.prefix).as_bytes());
-            let now = cluster.current_revision(&keys).await.map_err(|error| {
-                let is_denied = !has_prefix && error.to_string().contains("permission denied");
-                let advice = "Give the API server's prefix with --etcd-prefix";
-                if is_denied { Exit::Error(FAILED, format!("{error}. {advice}")) } else { error }
-            })?;
-            let has_default = Pages::new(cluster, &keys, now).peek().await?.is_some();
-            if !has_prefix && (self.is_list() || !has_default) {
-                self.detect_prefix(cluster, has_default).await?;
-            }
+    /// Settles the prefix. Returns false if none is given and the store has no Kubernetes cluster.
+    pub async fn find_prefix(&mut self, cluster: &Cluster, has_prefix: bool) -> Outcome<bool> {
+        let keys = KeyRange::prefixed(format!("{}namespaces/", self.prefix).as_bytes());
+        let now = cluster.current_revision(&keys).await.map_err(|error| {
+            let is_denied = !has_prefix && error.to_string().contains("permission denied");
+            let advice = "Give the API server's prefix with --etcd-prefix";
+            if is_denied { Exit::Error(FAILED, format!("{error}. {advice}")) } else { error }
+        })?;
+        let has_default = Pages::new(cluster, &keys, now).peek().await?.is_some();
+        if !has_prefix && (self.is_list() || !has_default) {
+            return self.detect_prefix(cluster, has_default).await;
         }
+        Ok(true)
+    }
+
+    /// Returns the key of the Namespace or the object, if one is named.
+    pub async fn locate(&self, cluster: Option<&Cluster>) -> Outcome<Option<String>> {
         let path = match (&self.object, &self.namespace) {
             (None, None) => return Ok(None),
             (None, Some(name)) => format!("namespaces/{name}"),
@@ -187,7 +186,7 @@ impl Request {
     }
 
     /// Finds the prefix by a namespace that only the deletion of a whole cluster removes.
-    async fn detect_prefix(&mut self, cluster: &Cluster, has_default: bool) -> Outcome {
+    async fn detect_prefix(&mut self, cluster: &Cluster, has_default: bool) -> Outcome<bool> {
         let keys = KeyRange::prefixed(b"/");
         let mut pages = Pages::new(cluster, &keys, 0);
         let note = |found: &mut BTreeSet<String>, kv: &KeyValue| {
@@ -205,14 +204,9 @@ impl Request {
             let message = "several Kubernetes clusters use this store; choose one with";
             return fail(FAILED, format!("{message} --etcd-prefix, such as {one} or {other}"));
         }
-        if let Some(prefix) = found.pop_first() {
-            self.prefix = prefix;
-        } else if self.is_list() {
-            let message = "missing keys: give a key, a prefix such as --prefix=/config/, or \
-                           --prefix= for all keys. No Kubernetes cluster was found in this store";
-            return fail(USAGE_ERROR, message);
-        }
-        Ok(())
+        let Some(prefix) = found.pop_first() else { return Ok(false) };
+        self.prefix = prefix;
+        Ok(true)
     }
 
     /// Resolves a resource as kubectl does: built-in ones first.
