@@ -70,7 +70,8 @@ impl HighWater {
             removed: opened.state_machine.pinned_state().image.removed_members.clone(),
             revision: *opened.state.revision().borrow(),
         };
-        // An entry creates at most one revision.
+        // An entry creates at most one revision. A raise is the exception, and is missed here only
+        // if the member stopped before it learned that the raise was committed.
         let revision = local.revision.saturating_add_unsigned(unapplied);
         let term = opened.log_store.vote_cell().get().map_or(0, |vote| vote.leader_id.term);
         opened.engine.close()?;

@@ -212,7 +212,8 @@ impl Store {
 
     /// Number of live keys.
     pub fn key_count(&self) -> usize {
-        self.index.read().tree.live()
+        let index = self.index.read();
+        index.tree.live() - index.tree.rank(raise::FIRST_KEY)
     }
 
     /// Bytes of the cached values that count towards the memory budget.

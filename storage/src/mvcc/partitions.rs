@@ -5,6 +5,7 @@
 //! blocked for a few partitions at most.
 
 use super::Store;
+use super::raise::FIRST_KEY;
 use super::sum::KeyTotals;
 use super::txn::successor;
 
@@ -37,7 +38,7 @@ impl Store {
         KeyPartition {
             name: prefix.to_vec(),
             is_key: false,
-            sum: upto - index.tree.sum_below(prefix),
+            sum: upto - index.tree.sum_below(prefix.max(FIRST_KEY)),
         }
     }
 
@@ -81,7 +82,7 @@ impl Store {
         length: &dyn Fn(&[u8]) -> usize,
         visit: &mut dyn FnMut(KeyPartition) -> bool,
     ) {
-        let mut from = from.max(prefix).to_vec();
+        let mut from = from.max(prefix).max(FIRST_KEY).to_vec();
         loop {
             let index = self.index.read();
             let mut below = index.tree.sum_below(&from);
@@ -111,7 +112,7 @@ impl Store {
     /// Length of the common prefix of all keys with `prefix`; `None` if there are none.
     pub fn common_prefix_len(&self, prefix: &[u8]) -> Option<usize> {
         let index = self.index.read();
-        let first = index.tree.iter_from(prefix).next()?.key();
+        let first = index.tree.iter_from(prefix.max(FIRST_KEY)).next()?.key();
         let last = index.tree.last_below(prefix_end(prefix).as_deref())?.key();
         first.starts_with(prefix).then(|| super::leaf::common_prefix_len(first, last))
     }

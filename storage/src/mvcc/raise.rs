@@ -18,6 +18,8 @@ use std::sync::atomic::Ordering;
 
 /// The highest target of a raise. It leaves more revisions than a store can ever use.
 pub const RAISED_REVISION_MAX: i64 = 1 << 62;
+/// The lowest key of a client. Only the placeholder sorts before it.
+pub(super) const FIRST_KEY: &[u8] = b"\0";
 
 impl Store {
     /// Sets the revision, unless it is already that high. Only the apply thread calls this, between
@@ -35,6 +37,11 @@ impl Store {
         self.revision.store(revision, Ordering::Release);
     }
 
+    /// The newest revision up to `revision` that a raise has led to.
+    pub fn last_raise(&self, revision: i64) -> Option<i64> {
+        self.versions(b"", revision, 1).first().map(|(raised, _)| *raised)
+    }
+
     /// The revision that lies `count` revisions before the current one, without counting those
     /// that a raise has skipped. The result may be compacted, or below 1.
     ///
@@ -44,7 +51,7 @@ impl Store {
         let pin = self.pin();
         let oldest = pin.compact_revision().max(1);
         let mut newest = pin.revision();
-        while let Some(&(raised, _)) = self.versions(b"", newest, 1).first()
+        while let Some(raised) = self.last_raise(newest)
             && raised > oldest
             && count > newest - raised
         {

@@ -3,8 +3,8 @@
 
 use bytes::Bytes;
 use rand::{RngExt, SeedableRng, rngs::StdRng};
-use rusd_storage::command::LeaseGrant;
 use rusd_storage::command::proposal::Command;
+use rusd_storage::command::{LeaseGrant, RaiseRevision};
 use rusd_storage::engine;
 use rusd_storage::raft::Options;
 use rusd_storage::raft::salvage::{Losses, SalvageSource, salvage};
@@ -36,6 +36,11 @@ async fn member(seed: u64, number: u64) -> (TempDir, Keys) {
             member.delete(&key, "").await;
         } else {
             member.put(&key, &incompressible(step, 2000)).await.expect("a put");
+        }
+        // The second gap is not compacted.
+        if step == 100 || step == 170 {
+            let revision = member.revision() + 1_000_000;
+            member.apply(Command::RaiseRevision(RaiseRevision { revision })).await.expect("raised");
         }
         if step % 70 == 69 {
             member.compact(member.revision() - 5).await;
@@ -79,7 +84,7 @@ fn salvaged(directories: &[TempDir]) -> (Keys, Losses) {
     while from <= found.state.revision() {
         let records;
         (records, from) = found.state.records(from, 1 << 20).expect("readable");
-        for record in records {
+        for record in records.into_iter().filter(|record| !record.kv.key.is_empty()) {
             keys.remove(&record.kv.key);
             keys.extend((!record.tombstone).then_some((record.kv.key, record.kv.value)));
         }

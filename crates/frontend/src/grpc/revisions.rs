@@ -3,7 +3,6 @@
 use super::{Api, unpack};
 use rusd_api::revisions::revisions_server::Revisions;
 use rusd_api::revisions::{RaiseRequest, RaiseResponse};
-use rusd_server::Error;
 use rusd_storage::command::{RaiseRevision, proposal::Command};
 use rusd_storage::mvcc::RAISED_REVISION_MAX;
 use tonic::{Request, Response, Status};
@@ -21,19 +20,17 @@ impl Revisions for Api {
                 "the revision must be between 0 and {RAISED_REVISION_MAX}"
             )));
         }
+        let command = Command::RaiseRevision(RaiseRevision { revision });
+        // Also without a gap, so that a client can ask whether it may rely on the call.
+        if !self.server.propose.is_supported(&command) {
+            return Err(Status::failed_precondition(
+                "a member runs an older release that cannot raise the revision; upgrade it first",
+            ));
+        }
         // The command locks older releases out of the cluster, so it is proposed only if needed.
         self.server.read.linearizable().await?;
         if self.server.state.store().revision() < revision {
-            let command = Command::RaiseRevision(RaiseRevision { revision });
-            match self.propose(command, &credentials).await {
-                Err(Error::NotCapable) => {
-                    return Err(Status::failed_precondition(
-                        "a member runs an older release that cannot raise the revision; upgrade \
-                         it first",
-                    ));
-                }
-                raised => drop(raised?),
-            }
+            self.propose(command, &credentials).await?;
         }
         Ok(Response::new(RaiseResponse { revision: self.server.state.store().revision() }))
     }

@@ -29,6 +29,8 @@ pub fn count(
     let unknown = || (Duration::ZERO, vec![0; parts.len()], 0);
     let Some((since, window)) = server.revision_times.since(WINDOW) else { return unknown() };
     let to = store.revision();
+    // The revisions that a raise has skipped are no writes.
+    let since = since.max(store.last_raise(to).unwrap_or(0));
     let from = (since + 1).max(store.oldest());
     let mut tally = ChangeCounts::new(prefix, parts);
     let step = (to - from) / SLICES + 1;

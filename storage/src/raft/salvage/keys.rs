@@ -117,7 +117,13 @@ pub fn judge(
     let mut next = erasable.end.max(FIRST_REVISION);
     merge(all, &mut |MergedRecord { record, holders, is_disputed, .. }| {
         let main = record.revision.main.cast_unsigned();
-        judged.lost.extend((main > next).then_some(next..main));
+        if record.kv.key.is_empty() {
+            // A raise has skipped revisions, so only a lost frame counts as a loss before it.
+            let covered: RangeSet = coverages.iter().flat_map(|it| it.revisions.ranges()).collect();
+            judged.lost.extend(covered.gaps(next..main));
+        } else {
+            judged.lost.extend((main > next).then_some(next..main));
+        }
         next = next.max(main.saturating_add(1));
         let has_erased =
             |(at, it): (usize, &Coverage)| holders >> at & 1 == 0 && it.revisions.contains(main);
