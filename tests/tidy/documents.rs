@@ -190,8 +190,12 @@ fn section<'a>(page: &'a str, title: &str) -> &'a str {
 fn alerts_use_existing_metrics_and_are_documented() {
     let (rules, page) = (read("docs/alerts.yml"), read("docs/monitoring.md"));
     let table = section(&page, "Alerts");
-    let metrics: String =
+    let mut metrics: String =
         sources("crates/frontend/src/metrics").into_iter().map(|(_, text)| text).collect();
+    // `rusd copy` writes its page as one text.
+    for line in read("crates/ops/src/copy/metrics.rs").split("# TYPE ").skip(1) {
+        metrics += &format!("{:?}", line.split(' ').next().expect("a name"));
+    }
     let words = rules.split(|character: char| !character.is_alphanumeric() && character != '_');
     let families = words.filter(|word| {
         ["etcd_", "grpc_server_", "rusd_"].iter().any(|start| word.starts_with(start))

@@ -79,9 +79,9 @@ async fn the_source_is_writable_after_a_failed_move() {
         [&source_flag, &target_flag, PREFIX, &user, &password, "--cut-over", "--freeze-role=blue"];
     let failed = expect(&[&flags[..], &["--max-pause=1ms"]].concat(), 1, "is writable again");
     assert!(tenant_can_write(&source, "/blue/a"));
-    // A follower takes the leased keys back to leases that do not expire.
-    drop(follow(&source, &target, &[&user, &password]).await);
+    // The leased keys are back on leases that do not expire.
     assert!(granted_ttl(&target, keys(&target, "/blue/leased").await[0].lease).await > 3600);
+    drop(follow(&source, &target, &[&user, &password]).await);
 
     expect(&[&flags[..], &["--max-pause=1m"]].concat(), 0, "Leave the source read-only");
     assert_eq!(keys(&target, "/blue/leased").await[0].lease, 7);

@@ -81,6 +81,24 @@ async fn a_gap_that_etcd_cannot_close_needs_a_decision() {
     assert_copied(&source, &target, 0).await;
 }
 
+#[tokio::test]
+async fn a_copy_ends_although_it_outlasts_the_sources_history() {
+    let (source, target) = tokio::join!(start(Kind::Rusd, 1, &[]), start(Kind::Rusd, 1, &[]));
+    for number in 0..150 {
+        write(&source, vec![put(&format!("/blue/{number:03}"), [7; 100_000], 0)]).await;
+    }
+    let command = command(&[&from(&source), &to(&target), PREFIX, "--rate=4MB"]);
+    let mut copier = Process::spawn(command, &target.root().join("copier.log"));
+    let mut ticks = tokio::time::interval(std::time::Duration::from_secs(2));
+    while copier.exit_status().is_none() {
+        ticks.tick().await;
+        compact(&source).await;
+    }
+    assert!(copier.wait().await.success(), "{}", copier.log());
+    assert!(copier.log().contains("Compared 150 keys"), "{}", copier.log());
+    assert_copied(&source, &target, revision(&source).await).await;
+}
+
 #[test]
 fn flags_without_an_effect_are_refused() {
     let both = "--from=http://127.0.0.1:1 --to=http://127.0.0.1:1";

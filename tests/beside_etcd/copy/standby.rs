@@ -112,17 +112,36 @@ async fn a_copier_gives_way_to_another_and_to_a_client() {
 }
 
 #[tokio::test]
-async fn the_keys_are_lifted_when_the_sources_revision_passes_them() {
+async fn two_sites_are_standbys_for_each_other() {
     let (source, target) = tokio::join!(start(Kind::Rusd, 1, &[]), start(Kind::Rusd, 1, &[]));
     fill(&source, "/blue/", 3).await;
-    let _follower = follow(&source, &target, &[]).await;
-    raise(&source, 5_000_000_000).await;
-    let is_lifted = || async {
-        keys(&target, "/blue/").await.iter().all(|kv| kv.mod_revision > 5_000_000_000).then_some(())
+    fill(&target, "/green/", 3).await;
+    let port = rusd_testkit::ports::free();
+    let _there = follow(&source, &target, &[&format!("--listen-metrics=127.0.0.1:{port}")]).await;
+    let back = command(&[&from(&target), &to(&source), "--prefix=/green/", "--follow"]);
+    let back = Process::spawn(back, &source.root().join("back.log"));
+    wait_for_text(&back, "Following.").await;
+    let issued = write(&source, vec![put("/blue/later", "", 0)]).await;
+    let has_it = || async {
+        (metric(port, "rusd_copy_source_revision").await? >= issued as f64).then_some(())
     };
-    eventually("higher revisions", is_lifted).await;
-    write(&source, vec![put("/blue/later", "", 0)]).await;
-    wait_equal(&source, &target).await;
+    eventually("the last write", has_it).await;
+    assert!(revision(&target).await < issued, "neither raises the other again");
+    // The source has passed the copied keys, so the promotion rewrites them.
+    expect(&[&to(&target), PREFIX, "--promote"], 0, "Promoted");
+    assert!(keys(&target, "/blue/").await.iter().all(|kv| kv.mod_revision > issued));
+}
+
+#[tokio::test]
+async fn a_write_during_the_first_copy_stops_it() {
+    let (source, target) = tokio::join!(start(Kind::Rusd, 1, &[]), start(Kind::Etcd, 1, &[]));
+    for number in 0..40 {
+        write(&source, vec![put(&format!("/blue/{number:02}"), [7; 100_000], 0)]).await;
+    }
+    let mut copier = spawn_follower(&source, &target, &["--rate=1MB"]);
+    eventually("the first key", || async { client(&target).get("/blue/00").await.ok()? }).await;
+    write(&target, vec![put("/blue/00", "foreign", 0)]).await;
+    assert_refuses(&mut copier, "\"/blue/00\" was changed on the target").await;
 }
 
 /// Gives the only member other data under the same flags, and so the same cluster ID.

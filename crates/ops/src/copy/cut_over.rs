@@ -3,7 +3,7 @@
 //! nobody else has written on either side.
 
 use super::feed::{Feed, POLL_INTERVAL};
-use super::follow::{Follower, check_frozen};
+use super::follow::{Follower, check_frozen, still_written};
 use super::freeze::Freeze;
 use super::leases::Leases;
 use super::revisions::MIN_MARGIN;
@@ -68,7 +68,13 @@ impl CutOver<'_, '_> {
             Fence::Roles(freeze) => freeze,
             Fence::Stopped(revision) => {
                 follower.frozen_at = Some(*revision);
-                return self.drain(&mut follower, side, trusts_watch).await;
+                self.drain(&mut follower, side, trusts_watch).await?;
+                // A pass copies a write without the follower seeing it.
+                let record = &self.target.record;
+                if record.newest_revision > *revision {
+                    return Err(still_written(&record.newest_key));
+                }
+                return self.target.finish().await;
             }
         };
         for _ in 0..MAX_CATCH_UP_ROUNDS {
@@ -102,6 +108,8 @@ impl CutOver<'_, '_> {
             () = sleep(limit) => Err(Stop::Failed(too_slow)),
             () = interrupted => Err(Stop::Failed("interrupted".into())),
         };
+        // This is not cancelled, because it may be applied anyway.
+        let result = if result.is_ok() { self.target.finish().await } else { result };
         let Err(stop) = result else {
             say(format_args!("The last changes took {} ms.", began.elapsed().as_millis()));
             return Ok(());
@@ -109,6 +117,10 @@ impl CutOver<'_, '_> {
         // Whatever the cause was, a retry would pause the writers again without being asked to.
         let cause = Exit::from(stop);
         Err(Stop::Failed(match freeze.undo().await {
+            Ok(()) if freeze.may_be_in_flight() => format!(
+                "{cause}.\nThe source is writable again. Keep the clients there. If a delayed \
+                 request makes it read-only once more, run the command above"
+            ),
             Ok(()) => format!("{cause}.\nThe source is writable again. Keep the clients there"),
             Err(failure) => format!(
                 "{cause}.\nThe source may still be read-only ({}). Keep the clients there, and run \
@@ -130,22 +142,19 @@ impl CutOver<'_, '_> {
         let revision = self.target.record.revision;
         let target = self.target.side;
         let (wanted, found) = tokio::try_join!(source.count(revision), target.count(0))?;
-        let is_same_lease = |wanted, found| self.leases.is_same(wanted, found);
-        let is_equal = wanted == found
-            && (trusts_watch
-                || sync::compare(self.source, revision, target, is_same_lease)
-                    .await?
-                    .first
-                    .is_none());
+        let mut difference = sync::Difference::default();
+        if !trusts_watch {
+            let is_same_lease = |wanted, found| self.leases.is_same(wanted, found);
+            sync::compare(self.source, revision, target, is_same_lease, &mut difference).await?;
+        }
         self.target.check_guard(Some(target.revision().await?)).await?;
-        if !is_equal {
+        if wanted != found || difference.first.is_some() {
             return Err(Stop::Failed(format!(
                 "the sides differ after the last changes: the source has {wanted} keys, and the \
                  target {found}. Repeat the command with --replace"
             )));
         }
-        self.check_floor(revision)?;
-        self.target.finish().await
+        self.check_floor(revision)
     }
 
     fn check_floor(&self, issued: i64) -> Step {

@@ -6,7 +6,6 @@ use super::side::Side;
 use super::{Step, Stop};
 use futures::channel::mpsc::{Sender, channel};
 use futures::{FutureExt, StreamExt, stream};
-use prost::Message;
 use rusd_client::pb::watch_request::RequestUnion;
 use rusd_client::pb::{
     Event, KeyValue, WatchCreateRequest, WatchProgressRequest, WatchRequest, WatchResponse,
@@ -31,6 +30,7 @@ pub struct Feed<'a> {
     requests: Sender<WatchRequest>,
     responses: Responses<WatchResponse>,
     after: i64,
+    is_created: bool,
     events: VecDeque<Event>,
     bytes: usize,
     /// All events up to this revision have arrived.
@@ -61,6 +61,7 @@ impl<'a> Feed<'a> {
             requests,
             responses: opened.map_err(|failure| side.stop(failure))?,
             after,
+            is_created: false,
             events: VecDeque::new(),
             bytes: 0,
             complete: after,
@@ -82,6 +83,10 @@ impl<'a> Feed<'a> {
 
     /// Asks the cluster to confirm that nothing more has happened.
     pub fn request_progress(&mut self) {
+        // etcd holds back the events of a watch that it has not announced, but not its progress.
+        if !self.is_created {
+            return;
+        }
         let request = RequestUnion::ProgressRequest(WatchProgressRequest {});
         // A full queue holds such a request already, and a closed one shows in the responses.
         let _ = self.requests.try_send(WatchRequest { request_union: Some(request) });
@@ -90,32 +95,27 @@ impl<'a> Feed<'a> {
     /// Waits up to `limit` for a response, and also takes those that are ready.
     pub async fn receive(&mut self, limit: Duration) -> Step {
         match timeout(limit, self.responses.message()).await {
-            Ok(response) => {
-                let bytes = self.accept(response)?;
-                self.side.pace(bytes).await;
-            }
+            Ok(response) => self.accept(response)?,
             Err(_) => self.waited += limit,
         }
         if self.waited > STALL_TIMEOUT {
             self.responses.abandon();
             return Err(self.side.stop(RpcError::new(Code::Unavailable, "its watch is silent")));
         }
-        self.receive_ready().await
+        self.receive_ready()
     }
 
     /// Takes the responses that have arrived.
-    pub async fn receive_ready(&mut self) -> Step {
+    pub fn receive_ready(&mut self) -> Step {
         while self.bytes < READ_AHEAD_BYTES
             && let Some(response) = self.responses.message().now_or_never()
         {
-            let bytes = self.accept(response)?;
-            self.side.pace(bytes).await;
+            self.accept(response)?;
         }
         Ok(())
     }
 
-    /// Returns the size of the response.
-    fn accept(&mut self, response: Result<Option<WatchResponse>, RpcError>) -> Step<usize> {
+    fn accept(&mut self, response: Result<Option<WatchResponse>, RpcError>) -> Step {
         // Whatever has ended the watch, a new one may work. If not, the reads before it say why.
         let ended = |reason: &str| {
             self.side.stop(RpcError::new(Code::Unavailable, format!("its watch ended: {reason}")))
@@ -128,6 +128,7 @@ impl<'a> Feed<'a> {
             Err(failure) => return Err(ended(&failure.reason())),
         };
         self.waited = Duration::ZERO;
+        self.is_created |= response.created;
         let complete = match response.events.last().map(revision) {
             // The rest of that revision may be in the next fragment.
             Some(last) if response.fragment => last - 1,
@@ -136,7 +137,6 @@ impl<'a> Feed<'a> {
             None => response.header.unwrap_or_default().revision,
         };
         self.complete = self.complete.max(complete);
-        let bytes = response.encoded_len();
         for event in response.events {
             let is_copied = event.kv.as_ref().is_some_and(|kv| !kv.key.starts_with(BOOKKEEPING));
             if is_copied && revision(&event) > self.after {
@@ -144,7 +144,7 @@ impl<'a> Feed<'a> {
                 self.events.push_back(event);
             }
         }
-        Ok(bytes)
+        Ok(())
     }
 }
 

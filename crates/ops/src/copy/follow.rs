@@ -8,7 +8,6 @@
 use super::feed::{Feed, POLL_INTERVAL, event_bytes, revision};
 use super::leases::Leases;
 use super::metrics::Metrics;
-use super::revisions::MIN_MARGIN;
 use super::side::Side;
 use super::source::Source;
 use super::target::{Target, TxnLimit, delete, put};
@@ -65,13 +64,12 @@ impl<'a> Follower<'a> {
         Ok(())
     }
 
-    /// Follows until an error. With `keeps_floor`, that includes the end of the revisions' margin.
+    /// Follows until an error.
     pub async fn run(
         mut self,
         target: &mut Target<'_>,
         leases: &mut Leases<'_>,
         metrics: &Metrics,
-        keeps_floor: bool,
     ) -> Step {
         // Revisions of the source, each with a time at which it had no later one.
         let mut samples: VecDeque<(i64, i64)> = VecDeque::new();
@@ -86,9 +84,6 @@ impl<'a> Follower<'a> {
                     samples.push_back((issued, time_ms));
                 }
                 target.record.issued = target.record.issued.max(issued);
-                if keeps_floor && target.record.floor <= issued + MIN_MARGIN {
-                    return Err(Stop::Retry("the source's revision has caught up".into()));
-                }
                 self.feed.request_progress();
                 target.check_guard(None).await?;
             }
@@ -116,7 +111,7 @@ impl<'a> Follower<'a> {
     ) -> Step {
         let (limit, batch_limit) = (target.limit(), target.batch_limit());
         let ready = |feed: &Feed<'_>| next_txn(feed.events(), feed.complete, limit, batch_limit);
-        self.feed.receive_ready().await?;
+        self.feed.receive_ready()?;
         if ready(&self.feed) == 0 {
             self.feed.receive(wait).await?;
         }
@@ -159,14 +154,18 @@ pub fn check_frozen(event: &Event, frozen_at: Option<i64>) -> Step {
     let is_expiry = event.r#type() == EventType::Delete && was_leased;
     match (&event.kv, frozen_at) {
         (Some(kv), Some(frozen_at)) if kv.mod_revision > frozen_at && !is_expiry => {
-            Err(Stop::Failed(format!(
-                "a client still writes to the source: it has changed {}. Stop it, or name its role \
-                 in --freeze-role",
-                quote(&kv.key)
-            )))
+            Err(still_written(&kv.key))
         }
         _ => Ok(()),
     }
+}
+
+pub fn still_written(key: &[u8]) -> Stop {
+    Stop::Failed(format!(
+        "a client still writes to the source: it has changed {}. Stop it, or name its role in \
+         --freeze-role",
+        quote(key)
+    ))
 }
 
 /// How many events the next transaction takes. These are whole revisions up to `batch_limit`. The

@@ -2,15 +2,22 @@
 //! write of their users follows the change in the log.
 
 use super::side::Side;
-use super::{Step, Stop, say};
+use super::{RETRY_DELAY, Step, Stop, say};
 use rusd_client::pb::authpb::{Permission, permission::Type};
 use rusd_client::pb::{
     AuthRoleGetRequest, AuthRoleGetResponse, AuthRoleGrantPermissionRequest,
     AuthRoleGrantPermissionResponse, AuthRoleListRequest, AuthRoleListResponse, AuthStatusRequest,
-    AuthStatusResponse,
+    AuthStatusResponse, AuthUserGetRequest, AuthUserGetResponse, AuthUserListRequest,
+    AuthUserListResponse,
 };
 use rusd_ctl::client::{method, prefix_end};
 use rusd_gocompat::{quote, shell_quote};
+use std::cell::Cell;
+use std::time::Duration;
+use tokio::time::{Instant, sleep};
+
+/// How long the copier tries to make the source writable again.
+const UNDO_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The permissions to take away.
 pub struct Freeze<'a> {
@@ -20,12 +27,20 @@ pub struct Freeze<'a> {
     writable: Vec<(String, Permission)>,
     /// The other roles that may write to the range, apart from root.
     pub others: Vec<String>,
+    /// Whether a request to freeze has had no response.
+    is_unanswered: Cell<bool>,
 }
 
 impl<'a> Freeze<'a> {
     /// Checks that the roles can be frozen without affecting other keys. It changes nothing.
     pub async fn plan(side: &'a Side<'a>, roles: &'a [String]) -> Step<Self> {
-        let mut freeze = Self { side, roles, writable: Vec::new(), others: Vec::new() };
+        let mut freeze = Self {
+            side,
+            roles,
+            writable: Vec::new(),
+            others: Vec::new(),
+            is_unanswered: Cell::new(false),
+        };
         if roles.is_empty() {
             return Ok(freeze);
         }
@@ -62,7 +77,28 @@ impl<'a> Freeze<'a> {
                 freeze.others.push(role);
             }
         }
-        Ok(freeze)
+        freeze.check_users().await.map(|()| freeze)
+    }
+
+    /// A user who is also root would go on writing.
+    async fn check_users(&self) -> Step {
+        let all: AuthUserListResponse =
+            self.side.call(method::USER_LIST, &AuthUserListRequest {}).await?;
+        for name in all.users.into_iter().filter(|name| name != "root") {
+            let request = AuthUserGetRequest { name };
+            let AuthUserGetResponse { roles, .. } =
+                self.side.call(method::USER_GET, &request).await?;
+            if roles.iter().any(|role| role == "root")
+                && roles.iter().any(|role| self.roles.contains(role))
+            {
+                return Err(Stop::Failed(format!(
+                    "the user {} also has the role root, so the freeze would not stop it. Revoke \
+                     one of its roles",
+                    quote(&request.name)
+                )));
+            }
+        }
+        Ok(())
     }
 
     fn check(&self, role: &str, permission: &Permission) -> Step {
@@ -104,10 +140,14 @@ impl<'a> Freeze<'a> {
     }
 
     pub async fn apply(&self) -> Step {
+        // A grant is not repeated. That could leave the first one in flight, to be applied after
+        // the source is writable again.
+        self.is_unanswered.set(true);
         for (role, permission) in &self.writable {
             self.grant(role, Permission { perm_type: Type::Read.into(), ..permission.clone() })
                 .await?;
         }
+        self.is_unanswered.set(false);
         // etcd adds a permission instead of replacing it if the role has another with that key.
         for role in self.roles {
             if self.overlapping(role).await?.iter().any(may_write) {
@@ -117,17 +157,28 @@ impl<'a> Freeze<'a> {
         Ok(())
     }
 
+    pub fn may_be_in_flight(&self) -> bool {
+        self.is_unanswered.get()
+    }
+
+    /// Gives the permissions back, and waits out an election for that.
     pub async fn undo(&self) -> Step {
+        let deadline = Instant::now() + UNDO_TIMEOUT;
+        let mut result = Ok(());
         for (role, permission) in &self.writable {
-            self.grant(role, permission.clone()).await?;
+            let granted = loop {
+                match self.grant(role, permission.clone()).await {
+                    Err(Stop::Retry(_)) if Instant::now() < deadline => sleep(RETRY_DELAY).await,
+                    granted => break granted,
+                }
+            };
+            result = result.and(granted);
         }
-        Ok(())
+        result
     }
 
     async fn grant(&self, role: &str, permission: Permission) -> Step {
         let request = AuthRoleGrantPermissionRequest { name: role.into(), perm: Some(permission) };
-        // It is not retried. A second grant could leave the first one in flight, to be applied
-        // after the opposite change.
         let granting = self.side.call(method::ROLE_GRANT_PERMISSION, &request);
         granting.await.map(|_: AuthRoleGrantPermissionResponse| ())
     }

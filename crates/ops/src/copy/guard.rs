@@ -4,6 +4,7 @@
 use super::feed::{Feed, POLL_INTERVAL};
 use super::side::Side;
 use super::{Step, Stop};
+use rusd_client::pb::Event;
 use rusd_client::pb::event::EventType;
 use std::collections::VecDeque;
 
@@ -17,11 +18,11 @@ pub struct Guard<'a> {
     /// The revisions of the commits whose events may still arrive, oldest first.
     commits: VecDeque<i64>,
     /// Whether a deletion may be the expiry of a lease.
-    allows_deletions: bool,
+    pub allows_deletions: bool,
 }
 
 impl<'a> Guard<'a> {
-    pub async fn open(side: &'a Side<'a>, after: i64, allows_deletions: bool) -> Step<Self> {
+    async fn open(side: &'a Side<'a>, after: i64, allows_deletions: bool) -> Step<Self> {
         let feed = Feed::open(side, after, false).await?;
         Ok(Self { feed, commits: VecDeque::new(), allows_deletions })
     }
@@ -36,9 +37,8 @@ impl<'a> Guard<'a> {
     /// A key that someone else has changed. It looks at the events that have arrived, or waits for
     /// all up to `revision`. No commit may be in flight.
     pub async fn foreign_key(&mut self, revision: Option<i64>) -> Step<Option<Vec<u8>>> {
-        self.feed.receive_ready().await?;
         loop {
-            while let Some(event) = self.feed.pop() {
+            while let Some(event) = self.next_ready()? {
                 let is_expiry = self.allows_deletions && event.r#type() == EventType::Delete;
                 let kv = event.kv.unwrap_or_default();
                 if self.commits.binary_search(&kv.mod_revision).is_err() && !is_expiry {
@@ -54,20 +54,28 @@ impl<'a> Guard<'a> {
             self.feed.receive(POLL_INTERVAL).await?;
         }
     }
+
+    fn next_ready(&mut self) -> Step<Option<Event>> {
+        if self.feed.events().is_empty() {
+            self.feed.receive_ready()?;
+        }
+        Ok(self.feed.pop())
+    }
 }
 
-/// A key that has changed after a revision.
-pub async fn changed_key(
-    side: &Side<'_>,
+/// Starts a guard, and also returns a key that has changed after a revision.
+pub async fn start<'a>(
+    side: &'a Side<'a>,
     after: i64,
     allows_deletions: bool,
-) -> Step<Option<Vec<u8>>> {
+) -> Step<(Guard<'a>, Option<Vec<u8>>)> {
     let now = side.revision().await?;
-    let replay =
-        async { Guard::open(side, after, allows_deletions).await?.foreign_key(Some(now)).await };
-    match replay.await {
-        Err(Stop::Compacted) => newer_key(side, after).await,
-        changed => changed,
+    let mut guard = Guard::open(side, after, allows_deletions).await?;
+    match guard.foreign_key(Some(now)).await {
+        Err(Stop::Compacted) => {
+            Ok((Guard::open(side, now, allows_deletions).await?, newer_key(side, after).await?))
+        }
+        changed => Ok((guard, changed?)),
     }
 }
 

@@ -64,7 +64,8 @@ pub struct Leases<'a> {
     granted: HashSet<i64>,
     /// Whether the source is a backup. It may be one of the target, whose leases are still alive.
     is_restore: bool,
-    /// It runs once keys get real leases.
+    /// Whether keys get real leases. If so, the renewer runs.
+    is_real: bool,
     renewer: Option<Renewer>,
     /// Where the search for unused stand-ins continues, and how many it owes.
     swept_up_to: Option<i64>,
@@ -91,6 +92,7 @@ impl<'a> Leases<'a> {
             entries,
             granted: HashSet::new(),
             is_restore,
+            is_real: false,
             renewer: None,
             swept_up_to: None,
             sweep_debt: 0,
@@ -106,7 +108,7 @@ impl<'a> Leases<'a> {
 
     fn current(&self, id: i64) -> i64 {
         let entry = self.entries.get(&id).copied().unwrap_or_default();
-        if self.renewer.is_some() { entry.real } else { entry.stand_in }
+        if self.is_real { entry.real } else { entry.stand_in }
     }
 
     /// Whether a key with the lease `found` on the target needs no other for the source's `wanted`.
@@ -127,13 +129,17 @@ impl<'a> Leases<'a> {
         ids.retain(|id| *id != 0 && !self.granted.contains(id));
         let entries = each(ids, |id| self.choose(source, id)).await?;
         self.store(target, &entries).await?;
-        let is_real = self.renewer.is_some();
-        let grants = Vec::from_iter(entries.iter().map(|entry| match is_real {
+        let grants = Vec::from_iter(entries.iter().map(|entry| match self.is_real {
             true => (entry.real, entry.ttl_secs),
             false => (entry.stand_in, MAX_TTL_SECS.min(STAND_IN_TTL_SECS + entry.ttl_secs)),
         }));
-        each(grants.iter(), |(id, ttl)| grant(self.side, *id, *ttl)).await?;
-        if let Some(renewer) = &self.renewer {
+        let are_new = each(grants.iter(), |(id, ttl)| grant(self.side, *id, *ttl)).await?;
+        if let Some(renewer) = self.renewer.as_ref().filter(|_| self.is_real) {
+            // One from an earlier attempt may be about to expire.
+            let old = grants.iter().zip(are_new).filter(|(_, is_new)| !is_new);
+            if !renew(&self.side.cluster.client, old.map(|((id, _), _)| *id).collect()).await {
+                return Err(Stop::Retry("the target has not renewed a lease".into()));
+            }
             renewer.add(grants).await;
         }
         self.granted.extend(entries.iter().map(|entry| entry.source));
@@ -147,10 +153,10 @@ impl<'a> Leases<'a> {
         if let Some(source) = source {
             entry.ttl_secs = source.lease_ttl(id).await?;
         }
-        if self.renewer.is_none() && entry.stand_in == 0 {
+        if !self.is_real && entry.stand_in == 0 {
             entry.stand_in = random_id();
         }
-        if self.renewer.is_some() && entry.real == 0 {
+        if self.is_real && entry.real == 0 {
             let is_own = |lease: Lease| {
                 let is_inside = |key: &Vec<u8>| self.side.keys.contains(key);
                 let has_no_other_keys = lease.keys.is_some_and(|keys| keys.iter().all(is_inside));
@@ -173,16 +179,24 @@ impl<'a> Leases<'a> {
         [&self.prefix[..], format!("{:016x}", entry.source).as_bytes()].concat()
     }
 
-    /// The keys of a stand-in.
-    async fn held_keys(&self, entry: Entry) -> Step<(Entry, Vec<Vec<u8>>)> {
-        let lease = match entry.stand_in {
-            0 => None,
-            id => self.side.lease(id, true).await?,
+    /// The keys of the range that are attached to a lease of the target.
+    async fn attached_keys(&self, id: i64) -> Step<Vec<Vec<u8>>> {
+        let lease = if id == 0 { None } else { self.side.lease(id, true).await? };
+        let Some(mut keys) = lease.map_or(Some(Vec::new()), |lease| lease.keys) else {
+            return Err(Stop::Failed(format!(
+                "the target does not list the keys of the lease {id:x}. If they are very many, \
+                 raise --max-recv-bytes"
+            )));
         };
-        match lease.map(|lease| lease.keys) {
-            Some(None) => Err(Stop::Failed("the target does not list a lease's keys".into())),
-            keys => Ok((entry, keys.flatten().unwrap_or_default())),
-        }
+        keys.retain(|key| self.side.keys.contains(key));
+        Ok(keys)
+    }
+
+    /// Whether a stand-in has keys.
+    async fn is_in_use(&self, entry: Entry) -> Step<(Entry, bool)> {
+        let lease =
+            if entry.stand_in == 0 { None } else { self.side.lease(entry.stand_in, true).await? };
+        Ok((entry, lease.is_some_and(|lease| lease.keys.is_none_or(|keys| !keys.is_empty()))))
     }
 
     /// Revokes stand-ins that have no keys.
@@ -197,19 +211,24 @@ impl<'a> Leases<'a> {
     /// Removes some of the stand-ins whose keys are gone. It checks more of them than were granted
     /// since the last call, so their number stays in proportion to the leases in use.
     pub async fn sweep(&mut self, target: &mut Target<'_>) -> Step {
-        assert!(self.renewer.is_none(), "a real lease ends by itself");
+        assert!(!self.is_real, "a real lease ends by itself");
         let start = self.swept_up_to.map_or(Bound::Unbounded, Bound::Excluded);
         let count = std::mem::take(&mut self.sweep_debt).max(CONCURRENT_REQUESTS);
         let next = self.entries.range((start, Bound::Unbounded)).take(count);
-        let checked = each(next, |(_, entry)| self.held_keys(*entry)).await?;
+        let checked = each(next, |(_, entry)| self.is_in_use(*entry)).await?;
         self.swept_up_to = checked.get(count - 1).map(|(entry, _)| entry.source);
-        let unused = checked.iter().filter(|(_, keys)| keys.is_empty());
+        let unused = checked.iter().filter(|(entry, is_in_use)| !is_in_use && entry.real == 0);
         let unused = Vec::from_iter(unused.map(|(entry, _)| *entry));
-        self.retire(target, unused.iter().map(|entry| entry.source)).await?;
+        // An entry that names a real lease stays, so that the next cut-over knows it as its own.
+        let empty =
+            checked.iter().filter(|(_, is_in_use)| !is_in_use).map(|(entry, _)| entry.source);
+        for id in empty.clone() {
+            self.granted.remove(&id);
+        }
+        self.retire(target, empty).await?;
         target.commit_all(unused.iter().map(|entry| delete(self.key(entry))).collect()).await?;
         for entry in unused {
             self.entries.remove(&entry.source);
-            self.granted.remove(&entry.source);
         }
         Ok(())
     }
@@ -221,28 +240,49 @@ impl<'a> Leases<'a> {
         target: &mut Target<'_>,
     ) -> Step {
         self.renewer = Some(Renewer::start(self.side.cluster.client.clone()));
-        self.granted.clear();
-        let entries = Vec::from_iter(self.entries.values().copied());
         target.record.has_real_leases = true;
-        for chunk in entries.chunks(CHUNK_LEASES) {
-            let held = each(chunk, |entry| self.held_keys(*entry)).await?;
-            let used = held.iter().filter(|(_, keys)| !keys.is_empty());
-            self.prepare(source, target, used.map(|(entry, _)| entry.source).collect()).await?;
-            let mut ops = Vec::new();
-            for (entry, keys) in held {
-                ops.extend(
-                    keys.into_iter().map(|key| touch(key, Some(self.on_target(entry.source)))),
-                );
-            }
-            target.commit_all(ops).await?;
-            self.retire(target, chunk.iter().map(|entry| entry.source)).await?;
-        }
+        self.move_keys(source, target, true).await?;
         // A lease without keys belongs to no prefix, but it is a part of everything.
         if let Some(side) = source.and_then(Source::live).filter(|side| side.keys.key == [0]) {
             let all: LeaseLeasesResponse =
                 side.call(method::LEASE_LEASES, &LeaseLeasesRequest {}).await?;
             for chunk in all.leases.chunks(CHUNK_LEASES) {
                 self.prepare(source, target, chunk.iter().map(|lease| lease.id).collect()).await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Moves the keys that have real leases back to stand-ins, after a copy has not ended.
+    pub async fn hold(&mut self, target: &mut Target<'_>) -> Step {
+        self.move_keys(None, target, false).await?;
+        self.renewer = None;
+        Ok(())
+    }
+
+    async fn move_keys(
+        &mut self,
+        source: Option<&Source<'_>>,
+        target: &mut Target<'_>,
+        is_real: bool,
+    ) -> Step {
+        self.is_real = is_real;
+        self.granted.clear();
+        let entries = Vec::from_iter(self.entries.values().copied());
+        for chunk in entries.chunks(CHUNK_LEASES) {
+            let old_id = |entry: &Entry| if is_real { entry.stand_in } else { entry.real };
+            let keys = each(chunk, |entry| self.attached_keys(old_id(entry))).await?;
+            let used = chunk.iter().zip(&keys).filter(|(_, keys)| !keys.is_empty());
+            self.prepare(source, target, used.map(|(entry, _)| entry.source).collect()).await?;
+            let mut ops = Vec::new();
+            for (entry, keys) in chunk.iter().zip(keys) {
+                ops.extend(
+                    keys.into_iter().map(|key| touch(key, Some(self.on_target(entry.source)))),
+                );
+            }
+            target.commit_all(ops).await?;
+            if is_real {
+                self.retire(target, chunk.iter().map(|entry| entry.source)).await?;
             }
         }
         Ok(())
@@ -267,11 +307,13 @@ async fn each<I, T, F: Future<Output = Step<T>>>(
     stream::iter(items).map(request).buffered(CONCURRENT_REQUESTS).try_collect().await
 }
 
-async fn grant(side: &Side<'_>, id: i64, ttl: i64) -> Step {
+/// Returns false if the lease exists already.
+async fn grant(side: &Side<'_>, id: i64, ttl: i64) -> Step<bool> {
     let request = LeaseGrantRequest { id, ttl };
     match side.try_call::<_, LeaseGrantResponse>(method::LEASE_GRANT, &request).await {
-        Err(failure) if !failure.is("etcdserver: lease already exists") => Err(side.stop(failure)),
-        _ => Ok(()),
+        Ok(_) => Ok(true),
+        Err(failure) if failure.is("etcdserver: lease already exists") => Ok(false),
+        Err(failure) => Err(side.stop(failure)),
     }
 }
 
@@ -295,26 +337,21 @@ impl Renewer {
         let (added, mut received) = mpsc::channel::<Vec<(i64, i64)>>(1024);
         let mut task = JoinSet::new();
         task.spawn(async move {
-            // Each lease with its TTL, and when it was renewed. It may be older than its grant here.
-            let mut leases: Vec<(i64, Duration, Option<Instant>)> = Vec::new();
+            // Each lease with its TTL, and when it was renewed.
+            let mut leases: Vec<(i64, Duration, Instant)> = Vec::new();
             loop {
                 sleep(RENEWAL_INTERVAL).await;
+                let now = Instant::now();
                 while let Ok(more) = received.try_recv() {
                     let ttl = |secs: i64| Duration::from_secs(secs.unsigned_abs());
-                    leases.extend(more.into_iter().map(|(id, secs)| (id, ttl(secs), None)));
+                    leases.extend(more.into_iter().map(|(id, secs)| (id, ttl(secs), now)));
                 }
-                let began = Instant::now();
-                let due = leases.iter_mut().filter(|(_, ttl, renewed)| {
-                    renewed.is_none_or(|renewed| began - renewed > *ttl / 4)
-                });
+                let due = leases.iter_mut().filter(|(_, ttl, renewed)| now - *renewed > *ttl / 4);
                 let due = Vec::from_iter(due);
-                let ids = Vec::from_iter(due.iter().map(|(id, ..)| *id));
                 // A lease that expires deletes its keys, and the guard notices that.
-                if !ids.is_empty()
-                    && timeout(RENEWAL_TIMEOUT, renew(&client, ids)).await == Ok(true)
-                {
+                if renew(&client, due.iter().map(|(id, ..)| *id).collect()).await {
                     for (_, _, renewed) in due {
-                        *renewed = Some(began);
+                        *renewed = now;
                     }
                 }
             }
@@ -334,13 +371,13 @@ async fn renew(client: &Client, ids: Vec<i64>) -> bool {
     let count = ids.len();
     let requests =
         stream::iter(ids).map(|id| LeaseKeepAliveRequest { id }).chain(stream::pending());
-    let opened =
-        client.stream::<_, LeaseKeepAliveResponse>(method::LEASE_KEEP_ALIVE, requests, true, None);
-    let Ok(mut responses) = opened.await else { return false };
-    for _ in 0..count {
-        if !matches!(responses.message().await, Ok(Some(_))) {
-            return false;
+    let renewing = async {
+        let mut responses =
+            client.stream(method::LEASE_KEEP_ALIVE, requests, true, None).await.ok()?;
+        for _ in 0..count {
+            let _: LeaseKeepAliveResponse = responses.message().await.ok()??;
         }
-    }
-    true
+        Some(())
+    };
+    count == 0 || timeout(RENEWAL_TIMEOUT, renewing).await == Ok(Some(()))
 }

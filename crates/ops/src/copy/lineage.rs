@@ -9,7 +9,7 @@
 //! |---|---|
 //! | the cluster ID | another cluster |
 //! | the revision and the Raft index never fall | a young or restored cluster |
-//! | the newest copied put, and the number of keys, at the record's revision | one that has caught up |
+//! | the last put and the number of keys, at the record's revision | one that has caught up |
 //! | after a compaction: each revision took a log entry | a restore with `--bump-revision` |
 //! | after a compaction: the old keys of both sides | lost deletions, and an emptied range |
 
@@ -60,41 +60,45 @@ pub async fn check(source: &Source<'_>, target: &Target<'_>) -> Step<bool> {
     }
     match check_history(side, target).await {
         Err(Stop::Compacted) => {}
-        checked => return checked.map(|()| true),
+        Ok(false) => return check_survivors(source, header.revision, target).await.map(|()| true),
+        checked => return checked,
     }
     if let Some(entries) = index.map(|index| index - record.log_index) {
         let revisions = header.revision - record.log_revision;
         if entries >= INDEX_JUMP || revisions > entries.cast_signed() + REVISION_TOLERANCE {
             return replaced(format!(
-                "its history is gone, and it claims {revisions} revisions in {entries} log entries"
+                "its history is gone, and it claims {revisions} revisions in {entries} log entries. A \
+                 `rusd copy` into the source can also have raised its revision"
             ));
         }
     }
     check_survivors(source, header.revision, target).await.map(|()| false)
 }
 
-/// Compares the source's state at the record's revision with what was copied.
-async fn check_history(source: &Side<'_>, target: &Target<'_>) -> Step {
+/// Compares the source's state at the record's revision with the target's. Returns false if the
+/// target is not known to have exactly that state.
+async fn check_history(source: &Side<'_>, target: &Target<'_>) -> Step<bool> {
     let record = &target.record;
-    let count = source.count(record.revision).await?;
-    let is_comparable = record.is_exact && !record.has_real_leases;
-    if !record.newest_key.is_empty() {
-        let key = &record.newest_key;
-        let wanted = source.get(key, record.revision.max(record.newest_revision)).await?;
+    let revision = record.revision;
+    let count = source.count(revision).await?;
+    if !record.is_exact || record.has_real_leases {
+        return Ok(false);
+    }
+    let key = &record.newest_key;
+    if !key.is_empty() {
+        let wanted = source.get(key, revision).await?;
         let found = target.side.get(key, 0).await?;
         let is_same_put =
             wanted.as_ref().is_none_or(|it| it.mod_revision == record.newest_revision);
-        let is_same_value = wanted.map(|it| it.value) == found.map(|it| it.value);
-        if is_comparable && !(is_same_put && is_same_value) {
-            return replaced(format!("{} is not what it was at that revision", quote(key)));
+        if !is_same_put || wanted.map(|it| it.value) != found.map(|it| it.value) {
+            return replaced(format!("{} is not what it was at revision {revision}", quote(key)));
         }
     }
     let copied = target.side.count(0).await?;
-    if is_comparable && count != copied {
-        let revision = record.revision;
+    if count != copied {
         return replaced(format!("it has {count} keys at revision {revision}, not {copied}"));
     }
-    Ok(())
+    Ok(true)
 }
 
 /// Compares the keys that the source has had since before the record's revision.
@@ -118,7 +122,7 @@ async fn check_survivors(source: &Source<'_>, revision: i64, target: &Target<'_>
         }
     }
     if has_copy && !has_survivor {
-        return replaced("its history is gone, and it has none of the copied keys".into());
+        return replaced("it has none of the copied keys".into());
     }
     Ok(())
 }

@@ -1,10 +1,10 @@
-//! `rusd copy`: copies a key range between clusters, or between a cluster and a backup. It uses only
-//! the client API, so either side may be etcd, and no fault here can stop a cluster.
+//! `rusd copy`: copies a key range between clusters, or between a cluster and a backup. It uses
+//! only the client API, so either side may be etcd, and no fault here can stop a cluster.
 //!
 //! ```text
-//! plan -> claim -> raise -> sync -+-> compare -> real leases -> finish                   a copy
-//!           ^                     +-> compare -> real leases -> freeze, drain -> finish  --cut-over
-//!           |                     +-> apply changes for ever                             --follow
+//! plan -> claim -> raise -> sync -+-> compare -> real leases -> finish                 a copy
+//!           ^                     +-> compare -> real leases -> freeze -> finish       --cut-over
+//!           |                     +-> apply changes for ever                           --follow
 //!           '-- after an outage or a compaction: check that the source is still the same
 //! ```
 //!

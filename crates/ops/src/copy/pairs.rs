@@ -2,7 +2,7 @@
 //! in batches of a bounded size, and only where they are needed.
 
 use super::Step;
-use super::side::{Listing, Side};
+use super::side::{Listing, Side, is_oversized};
 use super::source::{Source, SourceKeys};
 use crate::undo::pairs::Pair;
 use rusd_client::pb::KeyValue;
@@ -83,7 +83,7 @@ impl<'a> Pairs<'a> {
         }
         let mut batch = Vec::from(std::mem::take(&mut self.pending));
         while let Err((side, failure)) = self.load(&mut batch).await {
-            if batch.len() == 1 || !failure.text.contains("message length too large") {
+            if batch.len() == 1 || !is_oversized(&failure) {
                 return Err(side.stop(failure));
             }
             for pair in batch.split_off(batch.len().div_ceil(4)).into_iter().rev() {

@@ -12,14 +12,19 @@ use super::{Step, Stop, counted, say, sync};
 use crate::raise::Raising;
 use rusd_gocompat::quote;
 
+/// The margin of the revision for a copy that soon ends. A gap of this size can be closed on the
+/// way back to etcd. It grows with the keys, because the time does.
+const NARROW_MARGIN: i64 = 100_000;
+const MARGIN_PER_KEY: i64 = 10;
+
 /// What was decided before the claim.
 pub struct Plan<'a> {
     pub found: Found,
     /// The record to begin with, unless the one that was found is continued.
     pub fresh: Option<Record>,
     pub raising: Raising,
-    /// The number of the source's keys.
-    pub count: i64,
+    /// How far the target's revision is raised above the source's.
+    pub margin: i64,
     /// Only a cut-over has one.
     pub fence: Option<Fence<'a>>,
 }
@@ -60,18 +65,29 @@ pub async fn make<'a>(
             ));
         }
         (None, _) if present > 0 => {
-            is_destructive = check_present_keys(request, source, issued, count, target).await?;
+            is_destructive = check_present_keys(request, source, count, target).await?;
         }
         (None, _) if count == 0 && request.mode != Mode::Follow => {
             say("Warning: the source has no such keys. Check --prefix.");
         }
         (None, _) => {}
     }
-    if revision < issued {
-        say("The target's revision will be raised above the source's. That cannot be undone.");
+    let margin = match raising {
+        Raising::ByCall if request.mode != Mode::Follow && source.live().is_some() => {
+            NARROW_MARGIN.saturating_add(count.saturating_mul(MARGIN_PER_KEY))
+        }
+        _ => raising.margin(),
+    };
+    let will_raise = match (continued.map_or(0, |record| record.floor), source.live()) {
+        (_, None) => revision < issued,
+        (floor, _) if floor > issued || (floor > 0 && request.mode == Mode::Follow) => false,
+        _ => revision <= issued.saturating_add(margin / 2),
+    };
+    if will_raise {
+        let wanted = issued.saturating_add(margin);
+        say(format_args!("The target's revision will rise to {wanted}. That cannot be undone."));
         if !request.allows_lower_revisions {
-            let gap = issued.saturating_add(raising.margin()) - revision;
-            raising.check(gap).map_err(|error| target.stop_raising(error))?;
+            raising.check(wanted - revision).map_err(|error| target.stop_raising(error))?;
         }
     }
     let fence = match source.live().filter(|_| request.mode != Mode::Once) {
@@ -86,14 +102,13 @@ pub async fn make<'a>(
         Some(old) => Record { id: old.id, floor: old.floor, source_id, ..Record::default() },
         None => Record { id: rand::random(), source_id, ..Record::default() },
     });
-    Ok(Plan { found, fresh, raising, count, fence })
+    Ok(Plan { found, fresh, raising, margin, fence })
 }
 
 /// Compares the keys that the target has already. Returns whether any of them will be lost.
 async fn check_present_keys(
     request: &Request,
     source: &Source<'_>,
-    issued: i64,
     count: i64,
     target: &Side<'_>,
 ) -> Step<bool> {
@@ -112,7 +127,14 @@ async fn check_present_keys(
                 .into(),
         ));
     }
-    let difference = sync::compare(source, issued, target, |_, _| true).await?;
+    let mut difference = sync::Difference::default();
+    loop {
+        let revision = source.revision().await?;
+        match sync::compare(source, revision, target, |_, _| true, &mut difference).await {
+            Err(Stop::Compacted) => {}
+            compared => break compared?,
+        }
+    }
     let sync::Difference { equal, missing, changed, extra, .. } = difference;
     say(format_args!(
         "Keys to create: {missing}, to overwrite: {changed}, to delete: {extra}. Equal: {equal}."

@@ -3,7 +3,7 @@
 //!
 //! | key below `rusd.copy/` | value |
 //! |---|---|
-//! | `owner/PREFIX` | nothing. The copier that wrote this key last is the only one that may write. |
+//! | `owner/PREFIX` | nothing. Only the copier that wrote this key last may write. |
 //! | `record/PREFIX` | the [`Record`] |
 //! | `work/ID/lease/LEASE` | what stands for a lease of the source: see `leases.rs` |
 //! | `work/ID/padding` | nothing. It is written to use up revisions: see `revisions.rs`. |

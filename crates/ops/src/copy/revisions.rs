@@ -1,14 +1,16 @@
 //! Keeps the target's revisions above the source's; `crate::raise` says why.
 //!
 //! The target's revision is raised before the first key is written, with a margin because the
-//! source goes on. If the source uses up the margin, the target is raised again, and the older keys
-//! are rewritten.
+//! source goes on. If the source has used up the margin by the end of the copy, the target is
+//! raised again, and the older keys are rewritten. A standby waits with that until it is needed.
+//! Otherwise two sites that are standbys for each other would raise each other for ever.
 
 use super::Step;
 use super::record::Record;
 use super::side::Side;
 use super::target::{Target, touch};
 use crate::raise::MAX_WRITTEN_GAP;
+use rusd_ctl::print::stderr_line;
 use std::time::Duration;
 
 /// The margin counts as used up when less than this is left.
@@ -67,8 +69,16 @@ pub async fn keep_up(source: &Side<'_>, target: &Side<'_>, padding_key: &[u8]) -
         tokio::time::sleep(KEEP_UP_INTERVAL).await;
         let issued = source.revision().await?;
         let current = target.revision().await?;
-        if (0..=MAX_WRITTEN_GAP).contains(&(issued - current)) {
-            let padded = target.raiser().pad(current, issued + MIN_MARGIN, padding_key).await;
+        if issued - current > MAX_WRITTEN_GAP {
+            stderr_line(
+                "Warning: the target's revision is too far behind to be raised by writing. A \
+                 cut-over or a promotion will name the choices.",
+            );
+            return std::future::pending().await;
+        }
+        // It never passes the source, which may be a standby of this target for other keys.
+        if issued - current > MIN_MARGIN {
+            let padded = target.raiser().pad(current, issued, padding_key).await;
             padded.map_err(|failure| target.stop(failure))?;
         }
     }

@@ -33,10 +33,8 @@ const MAX_RETRIES: u32 = 100;
 const OUTAGE_TIMEOUT: Duration = Duration::from_secs(60);
 /// A failure after an attempt of this length begins a new outage. A request times out sooner.
 const LONG_ATTEMPT: Duration = Duration::from_secs(40);
-/// The margin of the revision for a copy that soon ends. A gap of this size can be closed on the way
-/// back to etcd. It grows with the keys, because the time does.
-const NARROW_MARGIN: i64 = 100_000;
-const MARGIN_PER_KEY: i64 = 10;
+/// A file has one revision, so it begins again after a compaction, but only this often.
+const MAX_FILE_RESTARTS: u32 = 3;
 /// After the source has used up a margin, the next one is this many times as large.
 const MARGIN_GROWTH: i64 = 4;
 
@@ -65,7 +63,20 @@ pub async fn command(call: Invocation, files: &dyn BackupFiles) -> Outcome {
     match (destination, &source) {
         (Destination::File(path), Some(source)) => {
             source.revision().await?;
-            let write = async || file::write(source, &keys, &path, files, request.is_dry_run).await;
+            let mut compactions = 0;
+            let write = async || {
+                match file::write(source, &keys, &path, files, request.is_dry_run).await {
+                Err(Stop::Compacted) if compactions == MAX_FILE_RESTARTS => Err(Stop::Failed(
+                    "the source compacts its history before all keys are read. Raise --rate, or save \
+                     a whole snapshot and copy from that"
+                        .into(),
+                )),
+                result => {
+                    compactions += u32::from(matches!(result, Err(Stop::Compacted)));
+                    result
+                }
+            }
+            };
             Ok(with_retries(&request, write).await?)
         }
         (Destination::File(_), None) => unreachable!("only --promote has no source"),
@@ -135,24 +146,22 @@ async fn copy<'a>(
         Ok(Some((plan, target)))
     };
     let Some((plan, target)) = with_retries(request, begin).await? else { return Ok(()) };
-    let margin = match plan.raising {
-        Raising::ByCall if request.mode != Mode::Follow => {
-            NARROW_MARGIN.saturating_add(plan.count.saturating_mul(MARGIN_PER_KEY))
-        }
-        raising => raising.margin(),
-    };
     let mut copier = Copier {
         request,
         source,
         metrics,
         plan,
         target,
-        margin,
         lifted_at: None,
+        difference: sync::Difference::default(),
         keeps_floor: source.live().is_some(),
         written: 0,
     };
-    with_retries(request, async || copier.attempt().await).await
+    let result = with_retries(request, async || copier.attempt().await).await;
+    if matches!(result, Err(Stop::Failed(_))) && source.live().is_some() {
+        copier.hold_leases().await;
+    }
+    result
 }
 
 /// A copy whose range is claimed.
@@ -162,7 +171,7 @@ struct Copier<'a> {
     metrics: &'a Metrics,
     plan: Plan<'a>,
     target: Target<'a>,
-    margin: i64,
+    difference: sync::Difference,
     /// The source's revision when this process last lifted the target's keys.
     lifted_at: Option<i64>,
     /// Whether every key must have a higher revision than the source has issued. A restore leaves
@@ -179,7 +188,7 @@ impl<'a> Copier<'a> {
         self.metrics.update(&self.target.record, 0);
         if let Some(side) = source.live() {
             self.check_distinct(side).await?;
-            self.target.check_untouched().await?;
+            self.target.start_guard().await?;
         } else {
             let side = self.target.side;
             let (current, saved) = (side.revision().await?, source.revision().await?);
@@ -189,23 +198,40 @@ impl<'a> Copier<'a> {
         }
         let has_history = lineage::check(source, &self.target).await?;
         let mut leases = Leases::load(&self.target, source.live().is_none()).await?;
-        // Rewriting a standby on etcd each time that the source passes it would never end. It is
-        // done once, at the cut-over or the promotion.
-        let is_etcd_standby =
-            request.mode == Mode::Follow && matches!(self.plan.raising, Raising::ByWriting(_));
-        if !(is_etcd_standby && self.target.record.floor > 0) {
+        if request.mode != Mode::Follow || self.target.record.floor == 0 {
             self.lift().await?;
         }
         let Record { is_exact, has_real_leases, .. } = self.target.record;
         if request.mode != Mode::Follow || !has_history || !is_exact || has_real_leases {
             sync::run(source, &mut self.target, &mut leases, &mut self.written).await?;
         }
-        if source.live().is_some() {
-            self.target.start_guard().await?;
-        }
+        self.target.settle_guard().await?;
         match request.mode {
-            Mode::Follow => self.follow(&mut leases, is_etcd_standby).await,
+            Mode::Follow => self.follow(&mut leases).await,
             _ => self.complete(&mut leases).await,
+        }
+    }
+
+    /// Leaves a standby behind after a failure. Its leased keys would otherwise expire.
+    async fn hold_leases(&mut self) {
+        let target = &mut self.target;
+        let holding = async {
+            if target.record.has_real_leases {
+                target.reload().await?;
+                target.start_guard().await?;
+                Leases::load(target, false).await?.hold(target).await?;
+            }
+            Ok::<_, Stop>(())
+        };
+        if holding.await.is_err() {
+            stderr_escaped(
+                "Warning: leased keys may expire on the target until the copy continues.",
+            );
+        }
+        if self.request.mode == Mode::CutOver {
+            stderr_escaped(
+                "No copier follows the source now. Start --follow again, or repeat this.",
+            );
         }
     }
 
@@ -240,14 +266,14 @@ impl<'a> Copier<'a> {
                 break;
             }
             if let Some(before) = self.lifted_at.replace(issued)
-                && self.margin < WIDE_MARGIN
+                && self.plan.margin < WIDE_MARGIN
             {
                 let used = (issued - before).saturating_mul(MARGIN_GROWTH);
-                self.margin = used.clamp(self.margin, WIDE_MARGIN);
+                self.plan.margin = used.clamp(self.plan.margin, WIDE_MARGIN);
             }
             let allows_lower = self.request.allows_lower_revisions;
             self.keeps_floor =
-                revisions::lift(&mut self.target, issued, self.margin, allows_lower).await?;
+                revisions::lift(&mut self.target, issued, self.plan.margin, allows_lower).await?;
             if self.request.mode == Mode::Follow {
                 break;
             }
@@ -255,17 +281,17 @@ impl<'a> Copier<'a> {
         Ok(())
     }
 
-    async fn follow(&mut self, leases: &mut Leases<'a>, is_etcd_standby: bool) -> Step {
+    async fn follow(&mut self, leases: &mut Leases<'a>) -> Step {
         let target = &mut self.target;
         self.metrics.update(&target.record, std::mem::take(&mut self.written));
         let follower = Follower::open(self.source, target, false).await?;
         say(format_args!("Following. The target has {}.", target.record.state()));
         let (side, padding_key) = (target.side, revisions::padding_key(&target.record));
         let source = self.source.live().expect("the flags allow only a cluster");
-        let keeps_floor = self.keeps_floor && !is_etcd_standby;
+        let keeps_up = self.keeps_floor && self.plan.raising != Raising::ByCall;
         tokio::select! {
-            result = follower.run(target, leases, self.metrics, keeps_floor) => result,
-            result = revisions::keep_up(source, side, &padding_key), if is_etcd_standby => result,
+            result = follower.run(target, leases, self.metrics) => result,
+            result = revisions::keep_up(source, side, &padding_key), if keeps_up => result,
         }
     }
 
@@ -274,8 +300,9 @@ impl<'a> Copier<'a> {
         let source = self.source;
         let revision = self.target.record.revision;
         let is_same_lease = |wanted, found| leases.is_same(wanted, found);
-        let difference = sync::compare(source, revision, self.target.side, is_same_lease).await?;
-        if let Some(key) = difference.first.clone().filter(|_| source.live().is_some()) {
+        let side = self.target.side;
+        sync::compare(source, revision, side, is_same_lease, &mut self.difference).await?;
+        if let Some(key) = self.difference.first.clone().filter(|_| source.live().is_some()) {
             return self.target.refuse_foreign(key).await;
         }
         self.lift().await?;
@@ -287,10 +314,11 @@ impl<'a> Copier<'a> {
                 CutOver { source, target, leases, keeps_floor, max_pause }.run(fence).await?;
             }
             None => {
-                self.target.check_guard(Some(self.target.written_at)).await?;
+                self.target.settle_guard().await?;
                 self.target.finish().await?;
             }
         }
+        let difference = &self.difference;
         if let Some(key) = &difference.first {
             return Err(Stop::Failed(format!(
                 "the backup was restored, but clients have changed {} meanwhile, such as {}. For \
@@ -331,6 +359,9 @@ async fn promote(request: &Request, side: &Side<'_>) -> Step {
         if !request.is_confirmed && !request.is_dry_run {
             crate::undo::show::confirm()?;
         }
+    }
+    if record.has_real_leases {
+        say("Warning: an earlier command did not finish, so leased keys may have expired since.");
     }
     if request.is_dry_run {
         say(format_args!("The standby for {keys} has {}.", record.state()));

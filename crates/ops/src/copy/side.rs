@@ -70,6 +70,9 @@ impl<'a> Side<'a> {
                 "{message}. The user must be allowed to write the range and the keys below \
                  rusd.copy/; root is"
             )),
+            _ if is_oversized(&failure) => {
+                Stop::Failed(format!("{message}. Raise --max-recv-bytes"))
+            }
             text if is_transient(&failure) || passing.contains(&text) => Stop::Retry(message),
             _ => Stop::Failed(message),
         }
@@ -188,7 +191,7 @@ impl<'a> Side<'a> {
             }
             Ok(_) => Ok(None),
             Err(failure) if failure.is(LEASE_NOT_FOUND) => Ok(None),
-            Err(failure) if keys && failure.is(PERMISSION_DENIED) => {
+            Err(failure) if keys && (failure.is(PERMISSION_DENIED) || is_oversized(&failure)) => {
                 Ok(Some(Lease { ttl: 0, keys: None }))
             }
             Err(failure) => Err(self.stop(failure)),
@@ -241,11 +244,16 @@ pub fn check_header(cluster_id: u64, revision: i64, header: ResponseHeader) -> S
     Ok(())
 }
 
+/// Whether a response has exceeded `--max-recv-bytes`.
+pub fn is_oversized(failure: &RpcError) -> bool {
+    failure.text.contains("message length too large")
+}
+
 /// A lease that exists.
 pub struct Lease {
     /// The granted TTL in seconds.
     pub ttl: i64,
-    /// `None` if the user may not see all of them.
+    /// `None` if they are too many, or the user may not see all of them.
     pub keys: Option<Vec<Vec<u8>>>,
 }
 

@@ -24,25 +24,34 @@ pub struct Difference {
     pub extra: u64,
     /// The first key that is not equal.
     pub first: Option<Vec<u8>>,
+    /// The key at which an interrupted comparison continues; empty at first.
+    next_key: Vec<u8>,
 }
 
 /// Compares every value of the source at `revision` with the target's. `is_same_lease` takes the
 /// source's lease and the target's.
+///
+/// That may take longer than the source keeps its history. So after a failure the same `difference`
+/// continues where it has stopped, at whatever revision the target has by then.
 pub async fn compare(
     source: &Source<'_>,
     revision: i64,
     target: &Side<'_>,
     is_same_lease: impl Fn(i64, i64) -> bool,
-) -> Step<Difference> {
-    let mut pairs = Pairs::new(source, revision, Some(target), &target.keys.key)?;
-    let mut difference = Difference::default();
+    difference: &mut Difference,
+) -> Step {
+    let first = difference.next_key.clone().max(target.keys.key.clone());
+    let mut pairs = Pairs::new(source, revision, Some(target), &first)?;
     let mut progress = Progress::new("compared");
     loop {
         let batch = pairs.next_batch(0).await?;
         if batch.is_empty() {
-            return Ok(difference);
+            return Ok(());
         }
         progress.step(batch.len() as u64);
+        if let Some(next_key) = key_after(&batch) {
+            difference.next_key = next_key;
+        }
         for pair in batch {
             let (count, kv) = match pair {
                 (None, None) => continue,
@@ -73,6 +82,10 @@ pub async fn run(
     // An API server may be running on keys that are restored. It resumes a watch after the last
     // revision that it has seen, and so would miss other objects with that revision.
     let separates_objects = source.live().is_none() && target.side.count(0).await? > 0;
+    // The pass then brings back the keys whose real leases have expired.
+    if target.record.has_real_leases {
+        leases.hold(target).await?;
+    }
     loop {
         pass(source, target, leases, separates_objects, written).await?;
         if target.record.is_exact {
@@ -92,8 +105,7 @@ async fn pass(
     let time_ms = chrono::Utc::now().timestamp_millis();
     let revision = source.revision().await?;
     let record = &mut target.record;
-    // Keys with real leases may have expired, and must go back to leases that do not.
-    let since = if record.has_real_leases { 0 } else { record.revision };
+    let since = record.revision;
     let is_resumed = record.pass_revision > 0;
     if !is_resumed {
         record.pass_revision = revision;
@@ -126,6 +138,12 @@ async fn pass(
     target.commit(Vec::new()).await
 }
 
+/// The lowest key that comes after all of a batch.
+fn key_after(batch: &[Pair]) -> Option<Vec<u8>> {
+    let last = batch.iter().rev().find_map(|(wanted, found)| wanted.as_ref().or(found.as_ref()))?;
+    Some([&last.key[..], &[0]].concat())
+}
+
 /// Writes the pairs that differ, and returns their number.
 async fn write(
     source: &Source<'_>,
@@ -137,8 +155,7 @@ async fn write(
     if batch.iter().any(|pair| matches!(pair, (None, None))) {
         return Err(Stop::Retry("a key has vanished while it was read".into()));
     }
-    let last = batch.last().and_then(|(wanted, found)| wanted.as_ref().or(found.as_ref()));
-    let next_key = [&last.expect("a batch is not empty").key[..], &[0]].concat();
+    let next_key = key_after(&batch).expect("a batch is not empty");
     for wanted in batch.iter().filter_map(|(wanted, _)| wanted.as_ref()) {
         target.record.note_put(wanted);
     }

@@ -5,10 +5,10 @@
 //! - A copier cannot write after another one has claimed the range.
 //! - A transaction whose response was lost cannot be applied after a later one.
 
-use super::guard::{Guard, changed_key};
+use super::guard::{self, Guard};
 use super::record::{RECORDS, Record, owner_key, record_key};
 use super::side::Side;
-use super::{Step, Stop};
+use super::{RETRY_DELAY, Step, Stop};
 use crate::undo::cli::KeyRange;
 use crate::undo::write::is_too_large;
 use prost::Message;
@@ -19,6 +19,7 @@ use rusd_client::pb::{
 };
 use rusd_ctl::client::{RpcError, TOO_MANY_OPS, method, prefix_end};
 use rusd_gocompat::quote;
+use tokio::time::sleep;
 
 /// A larger transaction of the source is split. etcd recommends no larger requests.
 const TXN_BYTES_MAX: usize = 10 << 20;
@@ -26,6 +27,8 @@ const TXN_BYTES_MAX: usize = 10 << 20;
 const DEFAULT_TXN_BYTES: usize = (3 << 19) - 4096;
 /// Independent changes are combined up to this size. Larger transactions would delay other clients.
 const BATCH: TxnLimit = TxnLimit { ops: 500, bytes: 1 << 20 };
+/// How often the last transaction is sent. Writers may be waiting for it.
+const FINISH_ATTEMPTS: u32 = 5;
 
 /// The size of a transaction.
 #[derive(Clone, Copy, Debug)]
@@ -177,22 +180,25 @@ impl<'a> Target<'a> {
         self.check_guard(None).await
     }
 
-    /// Fails if the range has changed since the record was written.
-    pub async fn check_untouched(&mut self) -> Step {
+    /// Fails if the range has changed since the record was written. From then on, each commit also
+    /// checks for other writers.
+    pub async fn start_guard(&mut self) -> Step {
         if !self.record.foreign_key.is_empty() {
             return Err(foreign_write(&self.record));
         }
-        match changed_key(self.side, self.written_at, self.record.has_real_leases).await? {
-            Some(key) => self.refuse_foreign(key).await,
-            None => Ok(()),
+        match guard::start(self.side, self.written_at, self.record.has_real_leases).await? {
+            (_, Some(key)) => return self.refuse_foreign(key).await,
+            (guard, None) => self.guard = Some(guard),
         }
+        Ok(())
     }
 
-    /// From now on, each commit also checks for other writers.
-    pub async fn start_guard(&mut self) -> Step {
-        // An old record's revision may be compacted.
-        self.commit(Vec::new()).await?;
-        self.guard = Some(Guard::open(self.side, self.written_at, false).await?);
+    /// Waits until the guard has seen the last commit. No later deletion is taken for an expiry.
+    pub async fn settle_guard(&mut self) -> Step {
+        self.check_guard(Some(self.written_at)).await?;
+        if let Some(guard) = &mut self.guard {
+            guard.allows_deletions = false;
+        }
         Ok(())
     }
 
@@ -220,24 +226,17 @@ impl<'a> Target<'a> {
     pub async fn finish(&mut self) -> Step {
         let work = self.record.work_prefix();
         let others = vec![delete(owner_key(self.prefix)), delete_range(prefix_end(&work), work)];
+        let mut attempts = 0;
         loop {
-            match self.send(delete(record_key(self.prefix)), others.clone()).await {
-                Err(Stop::Retry(reason)) => {
-                    // The response may be lost. Only a copier that has finished removes the record.
-                    let Ok(record) = self.side.get(&record_key(self.prefix), 0).await else {
-                        return Err(Stop::Failed(format!(
-                            "{reason}. All keys are copied, but the bookkeeping may remain. \
-                             `rusd copy --promote` removes it"
-                        )));
-                    };
-                    match record {
-                        None => return Ok(()),
-                        Some(record) if record.mod_revision == self.written_at => {}
-                        Some(_) => return Err(Stop::Retry(reason)),
-                    }
-                    tokio::time::sleep(super::RETRY_DELAY).await;
-                }
-                result => return result,
+            let sent = self.send(delete(record_key(self.prefix)), others.clone()).await;
+            let Err(stop) = sent else { return Ok(()) };
+            // The response may be lost. Only a copier that has finished removes the record.
+            let record = self.side.get(&record_key(self.prefix), 0).await;
+            attempts += 1;
+            match (record, stop) {
+                (Ok(None), _) => return Ok(()),
+                (_, Stop::Retry(_)) if attempts < FINISH_ATTEMPTS => sleep(RETRY_DELAY).await,
+                (_, stop) => return Err(stop),
             }
         }
     }
