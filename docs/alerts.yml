@@ -1,5 +1,5 @@
-# Prometheus alert rules. The first group has the names and thresholds of etcd's own rules and also works with etcd; the second
-# needs rusd. The scrape job must have "etcd" in its name, and its targets the label "instance", which Prometheus adds.
+# Prometheus alert rules. The first group has the names and thresholds of etcd's own rules and also works with etcd; the others
+# need rusd. The members' scrape job must have "etcd" in its name, and its targets the label "instance", which Prometheus adds.
 # docs/monitoring.md, "Alerts", has the remedy for each. `make alerts` tests them against real clusters.
 groups:
   - name: etcd
@@ -357,3 +357,23 @@ groups:
         annotations:
           summary: The rusd canary is a voter.
           description: 'The canary {{ $labels.instance }} of {{ $labels.job }} votes but never leads. Remove it.'
+
+  # For `rusd copy --follow`. Its scrape job must have "rusd-copy" in its name, and not "etcd".
+  - name: rusd-copy
+    rules:
+      - alert: rusdCopyLags
+        expr: rusd_copy_lag_seconds > 60
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: etcd standby is behind its source.
+          description: 'The target of the copier {{ $labels.instance }} may lack the writes of the last {{ $value | humanizeDuration }}.'
+      - alert: rusdCopyDown
+        expr: up{job=~".*rusd-copy.*"} == 0
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: etcd standby has no copier.
+          description: 'The copier {{ $labels.instance }} is down, so its target gets no changes. Its log has the cause.'

@@ -1,7 +1,8 @@
 #!/usr/bin/env bash
 # Tests docs/alerts.yml with promtool on metrics scraped from real members: three under load (no
 # alert), with one and two of them killed, and one whose database or disk is nearly full. The alerts
-# of continuous backup are also tested on made-up series. Prints "N passed, N failed" last.
+# of continuous backup and of a copier are also tested on made-up series.
+# Prints "N passed, N failed" last.
 #
 # alerts-test.sh [--server rusd|etcd] [--keep]
 #
@@ -135,6 +136,10 @@ backup_fires() { # backup_fires 'METRIC=VALUES ...' ALERTS...: after two hours w
         printf "      - {series: 'rusd_backup_%s{job=\"etcd\",instance=\"m1\"}', values: '%s'}\n" "${each%=*}" "$(tr , ' ' <<<"${each#*=}")"
     done | fires_on "$dir/made-up.yml" 120 "${@:2}"
 }
+copier_fires() { # copier_fires UP LAG ALERTS...: after half an hour with these values
+    printf "      - {series: '%s{job=\"rusd-copy\",instance=\"c1\"}', values: '%s'}\n" up "$1" rusd_copy_lag_seconds "$2" |
+        fires_on "$dir/made-up.yml" 30 "${@:3}"
+}
 # etcd's metric names predate these naming rules.
 ours_are_well_named() { ! curl -fsS "$(url 1)/metrics" | "$promtool" check metrics 2>&1 | grep -E '^rusd_|^error|^panic'; }
 
@@ -235,6 +240,20 @@ if [ "$server" = rusd ]; then
     check "a gap" backup_fires "gaps_total=0x100,1x19" rusdBackupGap
     check "a gap before the first scrape" backup_fires "gaps_total=_x100,1x20" rusdBackupGap
     check "an old gap is no longer told" backup_fires "gaps_total=0x10,1x109"
+
+    echo "=== a standby"
+    start 8 8 8 --data-dir="$dir/m8.source"
+    start 9 9 9 --data-dir="$dir/m9.standby"
+    launch 10 "$dir/copier.log" "$bin" copy --from="$(url 8)" --to="$(url 9)" --follow --listen-metrics="$(url 10 | cut -d/ -f3)"
+    check "it follows" eventually 30 eval '[ "$(metric 10 rusd_copy_source_revision)" = 1 ]'
+    check "its page of metrics is well formed" eval 'curl -fsS "$(url 10)/metrics" | "$promtool" check metrics'
+    slay 8
+    check "without its source the lag grows" eventually 30 eval '[ "$(metric 10 rusd_copy_lag_seconds)" -ge 3 ]'
+    slay 10; slay 9
+    check "a current standby has no alert" copier_fires 1x30 0.2x30
+    check "nor has a short outage" copier_fires "1x27 0x2" "0.2x27 stale"
+    check "it falls behind" copier_fires 1x30 "0.2x20 60+60x9" rusdCopyLags
+    check "its copier has exited" copier_fires "1x20 0x9" "0.2x20 stale" rusdCopyDown
 fi
 
 # etcd exits when its disk is full.

@@ -309,6 +309,80 @@ authenticate() {
     admin "echo secret | etcdctl user passwd root --interactive=false && etcdctl auth enable"
 }
 
+# Starts a new cluster of one member on d, with TLS.
+start_alone_on_d() { # start_alone_on_d UNIT PROGRAM IP
+    must d "sudo systemd-run --unit=$1 -E ETCD_LISTEN_CLIENT_URLS=http://$3:2379 -E ETCD_ADVERTISE_CLIENT_URLS=http://$3:2379 \
+        -E ETCD_LISTEN_PEER_URLS=http://$3:2380 -E ETCD_INITIAL_ADVERTISE_PEER_URLS=http://$3:2380 $2 --data-dir=/home/$1.etcd \
+        --initial-cluster=default=http://$3:2380 --{,peer-}cert-file=/home/copy.crt --{,peer-}key-file=/home/copy.key \
+        --trusted-ca-file=/etc/rusd/ca.crt --client-cert-auth"
+    eventually on admin "ETCDCTL_ENDPOINTS=http://$3:2379 etcdctl endpoint health"
+}
+
+ask_d() { admin "ETCDCTL_ENDPOINTS=$(endpoint d) etcdctl $1"; }
+
+leave_managed_etcd() {
+    start_alone_on_d managed /opt/etcd/etcd 10.0.0.5
+    admin "ETCDCTL_ENDPOINTS=http://10.0.0.5:2379 etcdctl put /registry/a 1"
+    run copy#leave-an-embedded-or-managed-etcd.1
+    expect '^Compared 1 key,'
+    must d "sudo systemctl stop managed"
+}
+
+move_tenant() {
+    local follower code=0
+    # The source gets the same user and role.
+    admin "$(sed 's/^ETCDCTL_ENDPOINTS=[^ ]* //' "$WORK/blocks/copy#move-a-tenant.1")"
+    admin "etcdctl put /blue/a 1"
+    run copy#move-a-tenant.1
+    run_in_background copy#move-a-tenant.2
+    follower=$!
+    eventually on admin "grep ^Following /run/background.log"
+    admin "etcdctl --user=blue:blue-secret put /blue/a 2"
+    run copy#move-a-tenant.3
+    wait "$follower" || code=$?
+    [ "$code" = 3 ] || fail "the follower exited with code $code"
+    on admin "etcdctl --user=blue:blue-secret put /blue/a 3" && fail "the source is still writable"
+    expect 'etcdserver: permission denied'
+    ask_d "get /blue/a"
+    expect '^2$'
+}
+
+restore_tenant() {
+    run copy#back-up-and-restore-one-tenant.1
+    admin "etcdctl put /blue/a 3"
+    eventually is_uploaded "$(current_revision)"
+    moment=$(date +%s.%3N)
+    run copy#back-up-and-restore-one-tenant.2
+    has_value /blue/a 2
+    eventually is_uploaded "$(current_revision)"
+    run copy#back-up-and-restore-one-tenant.3
+    has_value /blue/a 3
+}
+
+promote_standby() {
+    local step
+    for step in "del --prefix /" "user add root:standby-secret" "user grant-role root root" "auth enable"; do ask_d "$step"; done
+    must d "echo secret >/etc/rusd/source.password && echo standby-secret >/etc/rusd/standby.password"
+    run copy#keep-a-standby.1
+    eventually on d "curl -fsS 10.0.0.4:2382/metrics | grep '^rusd_copy_source_revision [1-9]'"
+    run copy#keep-a-standby.2
+    expect '^Promoted all keys'
+    has_data d
+}
+
+copy_keys() {
+    admin "rusd certs pki --member copy=10.0.0.4,10.0.0.5 && scp pki/ca.crt pki/member-copy.{crt,key} d:"
+    # Other runbooks install whatever is named member-* there.
+    must d "mv member-copy.crt copy.crt && mv member-copy.key copy.key
+        install -D ca.crt /etc/rusd/ca.crt && dpkg-deb -x rusd_*.deb .."
+    start_alone_on_d target /usr/bin/rusd 10.0.0.4
+    leave_managed_etcd
+    move_tenant
+    restore_tenant
+    promote_standby
+    must d "sudo systemctl stop target && rm -r {target,managed}.etcd"
+}
+
 restore_to_etcd() {
     local step
     for step in 2 3 4; do run "back-to-etcd#with-a-snapshot.$step"; done
@@ -383,6 +457,6 @@ if [ -n "${RUNBOOKS:-}" ]; then
 fi
 runbook age_cluster
 shuffle renew_certificates restart_and_upgrade replace_member lose_quorum back_up_and_restore restore_to_a_time \
-    alarms_and_limits change_members proxy_and_discovery authenticate
+    alarms_and_limits change_members proxy_and_discovery authenticate copy_keys
 for name in "${shuffled[@]}" migrate; do runbook "$name"; done
 require_all_blocks_ran

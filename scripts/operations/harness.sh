@@ -13,6 +13,7 @@
 #   CLUSTER=...           becomes the member list that the previous block printed
 #   rusd doctor           gets --data-dir, since it sees the members of all hosts
 #   to-etcd --check       gets $login, and the timeouts that sudo drops
+#   --from=URL, --to=URL  get root's certificate
 #   -o etcd               is dropped
 #   # repeat until ...    retries its line
 #
@@ -115,10 +116,11 @@ extract_blocks() {
 }
 
 translate() { # translate HOST: from stdin to stdout
-    local host=$1 n=${number[$1]} other addresses=
+    local host=$1 n=${number[$1]} pki=$WORK/admin/home/pki other addresses=
     for other in a b c; do addresses+="s/\b10\.0\.0\.${number[$other]}\b/$net.${address[$other]}/g; "; done
     sed -E -e "s/^NAME=a /NAME=$host /; s/(^| )IP=10\.0\.0\.1 /\1IP=10.0.0.$n /; s/^REVISION=[0-9]+/REVISION=$revision/" \
         -e "s#(^|=-|[ =\"'<>])/(etc|home|mnt|opt|root|run|srv|tmp|usr|var)/#\1@ROOT@/\2/#g; s#@ROOT@#$WORK/$host#g" \
+        -e "s#--(from|to)=https?://[^ ]+#& --\1-cacert=$pki/ca.crt --\1-cert=$pki/root.crt --\1-key=$pki/root.key#g" \
         -e "s#http://([0-9\$])#$scheme://\1#g; s/ -o etcd / /; s#rusd doctor\$#& --data-dir=$WORK/$host/var/lib/etcd/default#" \
         -e "s/127\.0\.0\.1:/$net.10$n:/g; s/,127\.0\.0\.1( |$)/,127.0.0.1,$net.100\1/g; ${addresses}s/\b10\.0\.0\./$net./g" \
         -e "s/:2379\b/:$CLIENT_PORT/g; s/:2380\b/:$PEER_PORT/g" \
