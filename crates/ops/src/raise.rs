@@ -39,9 +39,9 @@ pub enum RaiseError {
     #[error(transparent)]
     Request(#[from] RpcError),
     #[error(
-        "the cluster's revision is {gap} too low. Raising it takes as many writes, because \
-         {reason}, and {obstacle}. With lower revisions, a client that resumes a watch gets neither \
-         events nor an error. Choose one:\n\
+        "the target's revision is too low, and must rise by {gap}. That takes as many writes, \
+         because {reason}, and {obstacle}. With lower revisions, a client that resumes a watch \
+         gets neither events nor an error. Choose one:\n\
          - Use a rusd cluster, and log in there as root.\n\
          - Restore the cluster from its own snapshot with `etcdutl snapshot restore \
          --bump-revision={gap} --mark-compacted`, and then repeat this command.\n\
@@ -75,7 +75,7 @@ impl Raising {
     pub fn check(self, gap: i64) -> Result<(), RaiseError> {
         match self {
             Self::ByWriting(reason) if gap > MAX_WRITTEN_GAP => {
-                Err(RaiseError::Impossible { gap, reason, obstacle: "that would take too long" })
+                Err(RaiseError::Impossible { gap, reason, obstacle: "they would take too long" })
             }
             _ => Ok(()),
         }
@@ -130,7 +130,7 @@ impl Raiser<'_> {
         let raising = self.raise_by_call(wanted).await?;
         raising.check(gap)?;
         let Raising::ByWriting(reason) = raising else {
-            stderr_line(format_args!("Raised the revision from {current} to {wanted}."));
+            stderr_line(format_args!("Raised the revision to {wanted}."));
             return Ok(());
         };
         stderr_line(format_args!("Raising the revision to {wanted}, with {gap} writes."));

@@ -51,7 +51,11 @@ async fn a_restore_writes_only_the_difference() {
 
     let flags =
         [&format!("--from={}", file.display()), &to(&cluster), PREFIX, "--replace", "--yes"];
-    expect(&flags[..3], REFUSED, "Keys to create: 5, to overwrite: 0, to delete: 1. Equal: 21.");
+    expect(
+        &[&flags[..4], &["--dry-run"]].concat(),
+        0,
+        "Keys to create: 5, to overwrite: 0, to delete: 1. Equal: 21.",
+    );
     expect(&flags, 0, "wrote or deleted 6");
     assert_eq!(contents(&cluster).await, saved);
     assert_eq!(keys(&cluster, "/green/").await[0].value, "new");

@@ -40,8 +40,8 @@ async fn the_targets_own_keys_and_leases_are_kept_unless_they_are_to_be_replaced
     write(&target, ops.into()).await;
     let flags = [&from(&source), &to(&target), PREFIX];
     let before = keys(&target, "/").await;
-    expect(&flags, REFUSED, "the target has 2 keys of its own");
-    expect(&[&flags[..], &["--replace"]].concat(), 1, "not confirmed");
+    expect(&flags, REFUSED, "is not a standby");
+    expect(&[&flags[..], &["--replace"]].concat(), 1, "  delete \"/blue/extra\"");
     let typo = [flags[0], flags[1], "--prefix=/blue/e", "--replace", "--yes"];
     expect(&typo, REFUSED, "the source has no such keys");
     assert_eq!(keys(&target, "/").await, before);
@@ -50,7 +50,8 @@ async fn the_targets_own_keys_and_leases_are_kept_unless_they_are_to_be_replaced
     assert_eq!(contents(&target).await, contents(&source).await);
     let copied = keys(&target, "/blue/").await;
     assert!(copied.iter().all(|kv| kv.mod_revision > 1000 && kv.lease != 7), "{copied:?}");
-    expect(&[flags[0], &to(&source), PREFIX], REFUSED, "the same cluster");
+    expect(&flags, REFUSED, "is not a standby");
+    expect(&[flags[0], &to(&source), PREFIX, "--replace", "--yes"], REFUSED, "the same cluster");
     assert_eq!(keys(&source, "rusd.copy/").await, []);
 }
 
@@ -108,7 +109,8 @@ fn flags_without_an_effect_are_refused() {
         ("--from=x.db --to=127.0.0.1:1", "is ambiguous"),
         ("--from=x.db --to=http://127.0.0.1:1 --follow", "a cluster on both sides"),
         ("--from=x.db --to=y.db --at-time=today", "needs a continuous backup"),
-        ("--from=x.db --to=y.db --replace", "needs a cluster as --to"),
+        ("--from=x.db --to=y.db --prefix=/ --replace", "needs a cluster as --to"),
+        ("--from=x.db --to=http://127.0.0.1:1 --replace", "--replace needs --prefix"),
         ("--from=x.db --to=http://root:secret@127.0.0.1:1", "must not hold a password"),
         (&format!("{both} --from-user=root:secret"), "takes only a name"),
         (&format!("{both} --to-user=root"), "needs a password"),

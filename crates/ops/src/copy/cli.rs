@@ -63,7 +63,8 @@ pub static COPY: Command = Command {
     flags: &[
         text_flag(
             "from",
-            "The source: a cluster's URLs, a snapshot file, or a continuous backup's URL",
+            "The source: a cluster's URLs, a snapshot, a stopped member's data directory, or a continuous \
+             backup's URL",
         ),
         text_flag("to", "The target: a cluster's URLs, or a snapshot file to write"),
         text_flag("prefix", "Copy only the keys with this prefix (default: all keys)"),
@@ -212,6 +213,10 @@ fn request(flags: &Flags) -> Outcome<Request> {
     }
     if mode == Mode::Promote {
         forbid(flags, &["replace"], "--from")?;
+    }
+    // A tenant's backup would otherwise replace all tenants if the prefix is forgotten.
+    if flags.bool("replace") && !flags.is_set("prefix") {
+        return usage("--replace needs --prefix. An empty --prefix= replaces all keys");
     }
     let roles = flags.list("freeze-role");
     if roles.is_empty() {

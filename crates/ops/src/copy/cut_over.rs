@@ -148,7 +148,7 @@ impl CutOver<'_, '_> {
             sync::compare(self.source, revision, target, is_same_lease, &mut difference).await?;
         }
         self.target.check_guard(Some(target.revision().await?)).await?;
-        if wanted != found || difference.first.is_some() {
+        if wanted != found || difference.first().is_some() {
             return Err(Stop::Failed(format!(
                 "the sides differ after the last changes: the source has {wanted} keys, and the \
                  target {found}. Repeat the command with --replace"

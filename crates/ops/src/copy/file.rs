@@ -7,7 +7,7 @@ use crate::undo::cli::KeyRange;
 use crate::undo::progress::Progress;
 use crate::undo::{ArchiveFailure, BackupKey};
 use rusd_client::pb::KeyValue;
-use rusd_gocompat::format_size;
+use rusd_gocompat::iec_bytes;
 use std::path::Path;
 
 pub async fn write(
@@ -53,7 +53,7 @@ pub async fn write(
     if written != count {
         return Err(Stop::Failed(format!("the source has {count} keys, but listed {written}")));
     }
-    let size = format_size(writer.finish(revision, &leases).map_err(failed)?);
+    let size = iec_bytes(writer.finish(revision, &leases).map_err(failed)?);
     let leases = counted(leases.len(), "lease");
     say(format_args!(
         "Wrote {} with {} and {leases}: {size}.",

@@ -9,7 +9,8 @@ use tokio::net::TcpListener;
 
 /// What a follower reports.
 pub struct Metrics {
-    /// The record's time, or the start of the process while that is not known.
+    started_at_ms: i64,
+    /// The record's time; 0 until the first copy is complete.
     current_at_ms: AtomicI64,
     revision: AtomicI64,
     written: AtomicU64,
@@ -19,7 +20,8 @@ impl Metrics {
     /// Serves `/metrics` at an address, if there is one, until the process ends.
     pub async fn start(address: Option<SocketAddr>) -> Outcome<Arc<Self>> {
         let metrics = Arc::new(Self {
-            current_at_ms: chrono::Utc::now().timestamp_millis().into(),
+            started_at_ms: chrono::Utc::now().timestamp_millis(),
+            current_at_ms: AtomicI64::new(0),
             revision: AtomicI64::new(0),
             written: AtomicU64::new(0),
         });
@@ -37,17 +39,20 @@ impl Metrics {
 
     /// Takes the state of the target, and the number of keys that were written since the last call.
     pub fn update(&self, record: &Record, written: u64) {
-        if record.time_ms > 0 {
-            self.current_at_ms.store(record.time_ms, Relaxed);
-        }
-        self.revision.store(record.revision, Relaxed);
+        // A record that is read again after a failure may be older than what is known here.
+        self.current_at_ms.fetch_max(record.time_ms, Relaxed);
+        self.revision.fetch_max(record.revision, Relaxed);
         self.written.fetch_add(written, Relaxed);
     }
 
     /// The lag is computed for each request, so that it grows while the copier is stuck.
     fn page(&self) -> String {
         let now_ms = chrono::Utc::now().timestamp_millis();
-        let lag = now_ms.saturating_sub(self.current_at_ms.load(Relaxed)).max(0) as f64 / 1000.0;
+        let since_ms = match self.current_at_ms.load(Relaxed) {
+            0 => self.started_at_ms,
+            current_at_ms => current_at_ms,
+        };
+        let lag = now_ms.saturating_sub(since_ms).max(0) as f64 / 1000.0;
         let revision = self.revision.load(Relaxed);
         let written = self.written.load(Relaxed);
         format!(

@@ -65,11 +65,12 @@ pub async fn make<'a>(
             ));
         }
         (None, _) if present > 0 => {
-            is_destructive = check_present_keys(request, source, count, target).await?;
+            is_destructive = check_present_keys(request, source, count, target, &found).await?;
         }
-        (None, _) if count == 0 && request.mode != Mode::Follow => {
-            say("Warning: the source has no such keys. Check --prefix.");
+        (None, _) if count == 0 && request.mode == Mode::CutOver => {
+            return Err(Stop::Refused("the source has no such keys. Check --prefix".into()));
         }
+        (None, _) if count == 0 => say("Warning: the source has no such keys. Check --prefix."),
         (None, _) => {}
     }
     let margin = match raising {
@@ -105,12 +106,13 @@ pub async fn make<'a>(
     Ok(Plan { found, fresh, raising, margin, fence })
 }
 
-/// Compares the keys that the target has already. Returns whether any of them will be lost.
+/// Compares the keys that the target has already. Returns whether clients may be using them.
 async fn check_present_keys(
     request: &Request,
     source: &Source<'_>,
     count: i64,
     target: &Side<'_>,
+    found: &Found,
 ) -> Step<bool> {
     if count == 0 {
         return Err(Stop::Refused(
@@ -119,13 +121,16 @@ async fn check_present_keys(
                 .into(),
         ));
     }
-    // A follower that is restarted after a cut-over must not take the keys back.
-    if request.mode == Mode::Follow && !request.replaces {
-        return Err(Stop::Refused(
-            "the target has such keys, and is not a standby. Clients may be using them, for \
-             example after a cut-over. To overwrite them, add --replace"
-                .into(),
-        ));
+    // A command that is repeated after a cut-over must not take the keys back, even if they are
+    // still equal.
+    let refusal = Stop::Refused(
+        "the target has such keys, and is not a standby. Clients may be using them, for example \
+         after a cut-over. To overwrite them, add --replace"
+            .into(),
+    );
+    let is_unfinished_restore = found.record.is_some() && source.live().is_none();
+    if !request.replaces && !is_unfinished_restore && !request.is_dry_run {
+        return Err(refusal);
     }
     let mut difference = sync::Difference::default();
     loop {
@@ -139,13 +144,14 @@ async fn check_present_keys(
     say(format_args!(
         "Keys to create: {missing}, to overwrite: {changed}, to delete: {extra}. Equal: {equal}."
     ));
-    if changed + extra > 0 && !request.replaces {
-        return Err(Stop::Refused(format!(
-            "the target has {} of its own in this range. To overwrite or delete them, add --replace",
-            counted(changed + extra, "key")
-        )));
+    for (change, key) in &difference.examples {
+        say(format_args!("  {change} {}", quote(key)));
     }
-    Ok(changed + extra > 0)
+    match request.replaces {
+        true => Ok(true),
+        false if is_unfinished_restore && changed + extra == 0 => Ok(false),
+        false => Err(refusal),
+    }
 }
 
 /// Checks what only a follower and a cut-over need of the source.
@@ -170,7 +176,10 @@ async fn plan_live<'a>(request: &'a Request, source: &'a Side<'a>) -> Step<Optio
         say(format_args!("Warning: the role {} can also write, and is not frozen.", quote(role)));
     }
     if freeze.is_empty() {
-        say("No role will be made read-only, so the writers must be stopped. Checking that.");
+        say(match request.roles[..] {
+            [] => "No role will be made read-only, so the writers must be stopped. Checking that.",
+            _ => "The role is read-only already. Checking that nobody else writes.",
+        });
         return Ok(Some(Fence::Stopped(observe_quiet(source).await?)));
     }
     let roles = Vec::from_iter(request.roles.iter().map(quote)).join(", ");

@@ -302,7 +302,7 @@ impl<'a> Copier<'a> {
         let is_same_lease = |wanted, found| leases.is_same(wanted, found);
         let side = self.target.side;
         sync::compare(source, revision, side, is_same_lease, &mut self.difference).await?;
-        if let Some(key) = self.difference.first.clone().filter(|_| source.live().is_some()) {
+        if let Some(key) = self.difference.first().cloned().filter(|_| source.live().is_some()) {
             return self.target.refuse_foreign(key).await;
         }
         self.lift().await?;
@@ -319,8 +319,8 @@ impl<'a> Copier<'a> {
             }
         }
         let difference = &self.difference;
-        if let Some(key) = &difference.first {
-            return Err(Stop::Failed(format!(
+        if let Some(key) = difference.first() {
+            return Err(Stop::Refused(format!(
                 "the backup was restored, but clients have changed {} meanwhile, such as {}. For \
                  an exact result, stop them and repeat the command",
                 counted(difference.missing + difference.changed + difference.extra, "key"),

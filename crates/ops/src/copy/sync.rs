@@ -15,6 +15,9 @@ use crate::undo::plan::kubernetes_kind;
 use crate::undo::progress::Progress;
 use rusd_client::pb::KeyValue;
 
+/// How many keys of each kind of difference are named.
+const EXAMPLES: u64 = 5;
+
 /// How the target differs from the source, in keys.
 #[derive(Debug, Default)]
 pub struct Difference {
@@ -22,10 +25,17 @@ pub struct Difference {
     pub missing: u64,
     pub changed: u64,
     pub extra: u64,
-    /// The first key that is not equal.
-    pub first: Option<Vec<u8>>,
+    /// The first keys of each kind, with what a copy would do to them.
+    pub examples: Vec<(&'static str, Vec<u8>)>,
     /// The key at which an interrupted comparison continues; empty at first.
     next_key: Vec<u8>,
+}
+
+impl Difference {
+    /// The first key that is not equal.
+    pub fn first(&self) -> Option<&Vec<u8>> {
+        self.examples.first().map(|(_, key)| key)
+    }
 }
 
 /// Compares every value of the source at `revision` with the target's. `is_same_lease` takes the
@@ -53,7 +63,7 @@ pub async fn compare(
             difference.next_key = next_key;
         }
         for pair in batch {
-            let (count, kv) = match pair {
+            let (count, change, kv) = match pair {
                 (None, None) => continue,
                 (Some(wanted), Some(found))
                     if wanted.value == found.value && is_same_lease(wanted.lease, found.lease) =>
@@ -61,12 +71,14 @@ pub async fn compare(
                     difference.equal += 1;
                     continue;
                 }
-                (Some(wanted), Some(_)) => (&mut difference.changed, wanted),
-                (Some(wanted), None) => (&mut difference.missing, wanted),
-                (None, Some(found)) => (&mut difference.extra, found),
+                (Some(wanted), Some(_)) => (&mut difference.changed, "overwrite", wanted),
+                (Some(wanted), None) => (&mut difference.missing, "create", wanted),
+                (None, Some(found)) => (&mut difference.extra, "delete", found),
             };
             *count += 1;
-            difference.first.get_or_insert(kv.key);
+            if *count <= EXAMPLES {
+                difference.examples.push((change, kv.key));
+            }
         }
     }
 }

@@ -74,8 +74,8 @@ pub async fn find(side: &Side<'_>, prefix: &[u8]) -> Step<Found> {
             found.created_at = kv.create_revision;
         } else if other.starts_with(prefix) || prefix.starts_with(other) {
             return Err(Stop::Refused(format!(
-                "the target has an unfinished copy of {}, which overlaps this one. Finish that \
-                 first, or give the same --prefix",
+                "the target has an unfinished copy of {}, which overlaps this one. Give the same \
+                 --prefix, or end that copy with `rusd copy --promote`",
                 KeyRange::prefixed(other).described
             )));
         }
@@ -132,7 +132,9 @@ impl<'a> Target<'a> {
                 Ok(())
             }
             _ => Err(Stop::Refused(
-                "another `rusd copy` has taken over this range, or the target was restored".into(),
+                "this copier has stopped, because another `rusd copy` has taken over the range. \
+                 That is expected after a cut-over or a promotion"
+                    .into(),
             )),
         }
     }
