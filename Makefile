@@ -208,7 +208,7 @@ compare: ## etcd and rusd with up to 300,000 keys for SECONDS, every response co
 		$(cargo_test) --test beside_etcd -- --ignored --exact --nocapture conformance::at_size::scenarios_until_the_deadline
 
 .PHONY: bench bench-publish bench-scale bench-quick bench-smoke bench-micro bench-list timeline small-machine
-bench_tools = tools/build.sh etcd etcdutl bench
+bench_tools = tools/build.sh etcd etcdctl etcdutl bench
 bench_flags = $(if $(SEED),-seed $(SEED)) $(if $(PODS),-pods $(PODS)) $(if $(KEYS),-keys $(KEYS)) $(if $(LAUNCHER),-launcher "$(LAUNCHER)") $(if $(BEFORE),-before $(BEFORE))
 
 bench: build ## etcd and rusd side by side, with targets: ONLY=k8s,put ROUNDS=3 PODS=10000 SEED=1; BEFORE=path adds an earlier rusd

@@ -10,6 +10,9 @@ import (
 	"testing"
 	"time"
 
+	"go.etcd.io/etcd/api/v3/mvccpb"
+	clientv3 "go.etcd.io/etcd/client/v3"
+
 	"rusd/tools/bench/proc"
 	"rusd/tools/bench/report"
 )
@@ -243,5 +246,18 @@ func TestTTLOutlivesGranting(t *testing.T) {
 	}
 	if got := ttlFor(1000, 1000, time.Minute); got != 135*time.Second {
 		t.Error(got)
+	}
+}
+
+func TestAnEventStandsForTheSkippedUpdatesOfItsPod(t *testing.T) {
+	for last, complete := range map[byte]bool{1: false, 3: true} {
+		watch := make(chan clientv3.WatchResponse, 2)
+		for _, update := range []byte{4, last} {
+			watch <- clientv3.WatchResponse{Events: []*clientv3.Event{{Kv: &mvccpb.KeyValue{Value: []byte{7: update}}}}}
+		}
+		close(watch)
+		if err := recordArrivals(watch, 2, make([]time.Time, 5)); (err == nil) != complete {
+			t.Errorf("updates 4 and %d of two pods: %v", last, err)
+		}
 	}
 }

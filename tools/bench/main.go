@@ -60,7 +60,7 @@ func parse(args []string) (options, error) {
 	f.IntVar(&o.rounds, "rounds", 3, "rounds per server")
 	f.Float64Var(&o.scale, "scale", 1, "scale factor for operation and key counts")
 	f.Uint64Var(&o.seed, "seed", 1, "seed of the pods in the k8s and scale scenarios")
-	f.IntVar(&o.pods, "pods", 0, "pods in k8s-1m (default 10000; the other variants grow in proportion) and in scale, large and uncached (default 150000)")
+	f.IntVar(&o.pods, "pods", 0, "pods in copy and k8s-1m (default 10000; the other variants grow in proportion) and in scale, large and uncached (default 150000)")
 	f.IntVar(&o.keys, "keys", manyKeys, "keys in the scenario keys")
 	f.StringVar(&o.launcher, "launcher", "", "a command, split at spaces, that replaces itself with each server; for example to limit its memory")
 	f.Float64Var(&o.encrypted, "encrypted", encryptedShare, "share of incompressible objects in k8s-encrypted")
@@ -261,7 +261,8 @@ func newEnv(o options, only []string) (*Env, error) {
 	return &Env{
 		Servers: servers, Cargo: o.cargo, Publish: o.publish, Train: o.train, Keys: o.keys,
 		MinIO: o.minio, Self: self, Dir: dir, Rounds: o.rounds, Scale: o.scale, Only: only, Stamp: stamp, Reasons: reasons,
-		Etcdutl: filepath.Join(filepath.Dir(o.etcd), "etcdutl"), Seed: o.seed, Pods: o.pods, Encrypted: o.encrypted, BumpRevision: o.bumpRevision,
+		Etcdutl: filepath.Join(filepath.Dir(o.etcd), "etcdutl"), Etcdctl: filepath.Join(filepath.Dir(o.etcd), "etcdctl"),
+		Seed: o.seed, Pods: o.pods, Encrypted: o.encrypted, BumpRevision: o.bumpRevision,
 	}, nil
 }
 

@@ -18,6 +18,7 @@ type Env struct {
 	Servers []proc.Server // etcd is first, because ratios refer to it
 	Cargo   string        // a cargo build of rusd, or empty
 	Etcdutl string        // restores etcd's snapshots
+	Etcdctl string        // mirrors etcd
 	MinIO   string        // the object store for continuous backup
 	Self    string        // this binary, for helper processes
 	Dir     string        // data directories go below it

@@ -61,6 +61,7 @@ type Round struct {
 	kube       *kube.Driver     // the pods of a Kubernetes scenario
 	turn       int              // number of earlier rounds of this server
 	bucket     *bucket          // to which the cluster uploads
+	standby    *standby         // to which the cluster is copied
 	cleanups   []func()         // of the clusters and object stores
 }
 

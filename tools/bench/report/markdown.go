@@ -52,7 +52,9 @@ var publishedRows = []publishedRow{
 }
 
 // PublishedWorkloads returns the ids of the workloads on the page.
-func PublishedWorkloads() []string { return workloadsOf(slices.Concat(publishedRows, sharedRows)) }
+func PublishedWorkloads() []string {
+	return workloadsOf(slices.Concat(publishedRows, sharedRows, copyRows))
+}
 
 // ScaleWorkloads returns the ids of the workloads that the page has only if they were measured by name.
 func ScaleWorkloads() []string { return workloadsOf(scaleRows) }
@@ -163,7 +165,7 @@ func markdown(r *Results) documents {
 	cargo, aboutCargo := cargoSection(r, build)
 	page := fmt.Sprintf(pageFormat, build.sentence(), strings.Join(distinct(runs), ""), 100*SpreadMax, rows.String())
 	summary, chart := summarize(slices.Concat(compared, comparedShared, comparedAtScale), aboutCargo)
-	return documents{page + cargo + shared + estimateSection(r) + scale, summary, chart, distinct(again)}
+	return documents{page + cargo + shared + copySection(r) + estimateSection(r) + scale, summary, chart, distinct(again)}
 }
 
 func isLoss(ratio Ratio, metric Metric) bool {

@@ -141,3 +141,9 @@ func TestTheStatedBuildMustAgreeWithTheBinary(t *testing.T) {
 		}
 	}
 }
+
+func TestCopiersAreOnThePageButNotInTheSummary(t *testing.T) {
+	dir := published(t, headline(), measured("copy-follow", "lag_max_ms", pair{100, 200}, pair{100, 400}))
+	expect(t, read(t, dir, pageFile), "| make-mirror | rusd copy |", "| lag behind pod updates, maximum (ms) |  | 100 | 200-400 |")
+	reject(t, read(t, dir, readmeFile), "lag behind")
+}

@@ -180,6 +180,11 @@ func targets() []Target {
 	all = append(all, Target{"backup-restore", "time_s", false, 1.5, OverPlain})
 	own("store_requests", 1.5, "backup-idle")
 	all = append(all, Target{"to-etcd", "time_s", false, 2, OverPlain}, Target{"to-etcd", "peak_mib", false, 1, OverPlain})
+	all = append(all, Target{"copy-first", "copy_rate", true, 30, Own})
+	own("copier_mib", 200, "copy-first", "copy-follow")
+	own("lag_max_ms", 1000, "copy-follow")
+	// The lag counts only if the source has kept the pace, within 5 %.
+	all = append(all, Target{"copy-follow", "paced_rate", true, 1900, Own})
 
 	for _, members := range []string{"1m", "3m"} {
 		for _, kind := range []string{"small-fast", "small-slow", "large-fast", "large-slow"} {

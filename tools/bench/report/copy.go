@@ -1,0 +1,42 @@
+package report
+
+import (
+	"fmt"
+	"strings"
+)
+
+// copyRows compare two tools, not two servers, so the README's summary leaves them out.
+var copyRows = []publishedRow{
+	{"copy-first", "copy_rate", "throughput of the first copy", false},
+	{"copy-first", "copier_mib", "peak resident memory of the copier", false},
+	{"copy-follow", "lag_p99_ms", "lag behind pod updates, p99", false},
+	{"copy-follow", "lag_max_ms", "lag behind pod updates, maximum", false},
+}
+
+const copyFormat = `
+## Copying between clusters
+
+` + "`etcdctl make-mirror` copies pods between two etcds, and `rusd copy --follow`" + ` between two rusds. The source, the target and the
+copier share the machine. The first copy lasts until the target has every key. The lag lasts from the source's response until a watch
+on the target has that value or a later one. Each figure is the range of the rounds.
+
+| measure | load | make-mirror | rusd copy | rusd copy / make-mirror | workload | rounds |
+|---|---|---:|---:|---|---|---:|
+%s`
+
+// copySection renders the rows that were measured.
+func copySection(r *Results) string {
+	var rows strings.Builder
+	for _, row := range copyRows {
+		if w := r.Workloads[row.workload]; w != nil {
+			c, _ := row.compare(w)
+			rusd := w.Values("rusd", row.metric)
+			fmt.Fprintf(&rows, "| %s (%s) | %s | %s | %s | %s | `%s` | %d |\n", row.title, c.metric.Unit, w.load(),
+				valueRange(w.Values("etcd", row.metric)), valueRange(rusd), c.result(), w.ID, len(rusd))
+		}
+	}
+	if rows.Len() == 0 {
+		return ""
+	}
+	return fmt.Sprintf(copyFormat, rows.String())
+}
