@@ -13,7 +13,8 @@ use tower::service_fn;
 
 /// grpc-go's minimum too: members close connections that ping too often.
 const MIN_KEEPALIVE_INTERVAL: Duration = Duration::from_secs(10);
-/// HTTP/2 flow control window for responses.
+/// HTTP/2 flow control window of a response. That of the connection is much larger, so that a watch
+/// which is not read does not block the other calls.
 const WINDOW_BYTES: u32 = 4 << 20;
 
 /// Opens connections to endpoints, with or without TLS.
@@ -50,7 +51,7 @@ impl EndpointConnector {
             defaults_to_tls: false,
             keep_alive: KeepAlive::default(),
             stream_window_bytes: WINDOW_BYTES,
-            connection_window_bytes: WINDOW_BYTES,
+            connection_window_bytes: rusd_transport::limits::CONNECTION_WINDOW_BYTES,
         }
     }
 

@@ -42,6 +42,18 @@ async fn transactions_arrive_whole_and_nothing_is_copied_twice() {
 }
 
 #[tokio::test]
+async fn a_backlog_in_the_watch_does_not_block_the_copiers_other_calls() {
+    let (source, target) = tokio::join!(start(Kind::Etcd, 1, &[]), start(Kind::Rusd, 1, &[]));
+    let follower = follow(&source, &target, &["--rate=8MB", "--command-timeout=30s"]).await;
+    for number in 0..24 {
+        write(&source, vec![put(&format!("/blue/{number}"), vec![7; 1_000_000], 0)]).await;
+    }
+    write(&source, vec![put("/blue/last", "", 0)]).await;
+    eventually("the last key", || async { client(&target).get("/blue/last").await.ok()? }).await;
+    assert!(!follower.log().contains("Interrupted"), "{}", follower.log());
+}
+
+#[tokio::test]
 async fn leased_keys_outlast_the_copier_and_expire_after_a_promotion() {
     for kind in [Kind::Rusd, Kind::Etcd] {
         let (mut source, target) = tokio::join!(start(Kind::Rusd, 1, &[]), start(kind, 1, &[]));
