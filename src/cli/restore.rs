@@ -143,8 +143,10 @@ pub fn run(matches: &ArgMatches) -> ExitCode {
     if let (None, Some(flag)) =
         (url(matches), restore_point::arguments().into_iter().find(is_given))
     {
-        let message =
-            format!("--{} needs the URL of a continuous backup, not a file", flag.get_id());
+        let message = format!(
+            "--{} needs the URL of a continuous backup, not a file. Write a directory as file:///PATH",
+            flag.get_id()
+        );
         return fail(EXIT_USAGE, &message);
     }
     let needs_member = !matches.contains_id("output") && !matches.get_flag("dry-run");

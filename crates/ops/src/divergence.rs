@@ -86,7 +86,10 @@ async fn run_accept(mut call: Invocation) -> Outcome {
         AcceptMajorityRequest { member_id: u64::from_str_radix(&member.id, 16).unwrap_or(0) };
     // Writing the copy takes as long as the store is large, so there is no deadline.
     let client = connect(&inspector, member).await?;
-    let kept: AcceptMajorityResponse = client.call(method::ACCEPT_MAJORITY, request, None).await?;
+    let kept: AcceptMajorityResponse = client
+        .call(method::ACCEPT_MAJORITY, request, None)
+        .await
+        .or_else(|error| fail(FAILED, format!("{name}: {}", error.reason())))?;
     let name = escape_unprintable(&name);
     let path = escape_unprintable(&kept.kept_path);
     let report = format!(
@@ -120,7 +123,13 @@ impl Cursor {
             ..RangeRequest::default()
         };
         let read = self.client.range_unchecked(&request, Some(Instant::now() + PAGE_TIMEOUT)).await;
-        let page = read.or_else(|error| fail(FAILED, format!("reading {}: {error}", self.name)))?;
+        let page = read.or_else(|error| {
+            let advice = match error.is("etcdserver: corrupt cluster") {
+                true => ". This member has found that it differs from the majority, so replace it",
+                false => "",
+            };
+            fail(FAILED, format!("reading {}: {error}{advice}", self.name))
+        })?;
         self.next =
             page.kvs.last().filter(|_| page.more).map(|last| [&last.key[..], &[0]].concat());
         self.page = page.kvs.into();

@@ -56,7 +56,7 @@ async fn a_restore_writes_only_the_difference() {
         0,
         "Keys to create: 5, to overwrite: 0, to delete: 1. Equal: 21.",
     );
-    expect(&flags, 0, "wrote or deleted 6");
+    expect(&flags, 0, "writing or deleting 6");
     assert_eq!(contents(&cluster).await, saved);
     assert_eq!(keys(&cluster, "/green/").await[0].value, "new");
     assert!(keys(&cluster, "/blue/same/").await.iter().all(|kv| kv.mod_revision < before));

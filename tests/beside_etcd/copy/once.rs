@@ -23,7 +23,7 @@ async fn a_tenant_arrives_with_its_leases_and_higher_revisions() {
 
         expect(&[&flags[..], &["--dry-run"]].concat(), 0, "passwords and limits are not copied");
         assert_eq!(revision(&target).await, before);
-        expect(&flags, 0, "Compared 2515 keys, of which this command wrote or deleted 2515");
+        expect(&flags, 0, "Compared 2515 keys, after writing or deleting 2515");
         assert_copied(&source, &target, revision(&source).await).await;
         assert_eq!((lease_ids(&target).await, granted_ttl(&target, 7).await), (vec![7], 600));
         assert_eq!((keys(&target, "/red/").await, keys(&target, "/green/").await), (red, vec![]));

@@ -328,7 +328,7 @@ impl<'a> Copier<'a> {
             )));
         }
         say(format_args!(
-            "Compared {}, of which this command wrote or deleted {}. The target equals the source \
+            "Compared {}, after writing or deleting {}. The target equals the source \
              at revision {}.",
             counted(difference.equal, "key"),
             self.written,

@@ -115,9 +115,11 @@ pub async fn show(cluster: &Cluster, keys: &KeyRange) -> Outcome {
     if deletions.is_empty() {
         text.line(format!("No deletions in the retained history of {}.", keys.described));
         text.print();
+        let older = ". For older keys, add --backup=URL, or use `rusd snapshot get FILE --put`";
+        let advice = if oldest > 1 { older } else { "" };
         return fail(
             USAGE_ERROR,
-            "missing revision to restore: use --to-revision=N, or --before=5m",
+            format!("missing revision to restore: use --to-revision=N, or --before=5m{advice}"),
         );
     }
     // The user may not be allowed to read all objects.
