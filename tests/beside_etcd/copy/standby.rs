@@ -176,6 +176,28 @@ async fn replace(cluster: &mut Cluster, kind: Kind, restore: Option<(&Path, &[&s
 }
 
 #[tokio::test]
+async fn a_restored_source_is_noticed_while_the_target_is_a_mixture() {
+    let (mut source, target) = tokio::join!(start(Kind::Rusd, 1, &[]), start(Kind::Rusd, 1, &[]));
+    fill(&source, "/blue/old/", 5).await;
+    let snapshot = source.root().join("old.db");
+    save(&source, &snapshot);
+    drop(follow(&source, &target, &[]).await);
+    for number in 0..40 {
+        write(&source, vec![put(&format!("/blue/new/{number:02}"), [7; 100_000], 0)]).await;
+    }
+    compact(&source).await;
+    let copier = spawn_follower(&source, &target, &["--rate=100kB"]);
+    eventually("a new key", || async { client(&target).get("/blue/new/00").await.ok()? }).await;
+    drop(copier);
+    replace(&mut source, Kind::Rusd, Some((&snapshot, &[]))).await;
+    for _ in 0..60 {
+        write(&source, vec![put("/other", "", 0)]).await;
+    }
+    assert_refuses(&mut spawn_follower(&source, &target, &[]), "restored or replaced").await;
+    assert!(!keys(&target, "/blue/new/").await.is_empty());
+}
+
+#[tokio::test]
 async fn a_restored_or_replaced_source_is_not_mirrored() {
     for kind in [Kind::Rusd, Kind::Etcd] {
         let (mut source, target) = tokio::join!(start(kind, 1, &[]), start(Kind::Rusd, 1, &[]));

@@ -9,7 +9,7 @@ use super::leases::Leases;
 use super::revisions::MIN_MARGIN;
 use super::side::Side;
 use super::source::Source;
-use super::target::Target;
+use super::target::{Target, UNFINISHED};
 use super::{Step, Stop, say, sync};
 use rusd_ctl::exit::Exit;
 use rusd_gocompat::format_duration;
@@ -89,7 +89,7 @@ impl CutOver<'_, '_> {
         side.rate.set(None);
         self.target.side.rate.set(None);
 
-        let interrupted = interruption()?;
+        let mut interrupted = std::pin::pin!(interruption()?);
         say("Making the source read-only. If this command is killed, undo that as root with:");
         freeze.print_undo();
         let began = Instant::now();
@@ -106,10 +106,17 @@ impl CutOver<'_, '_> {
         let result = tokio::select! {
             result = frozen => result,
             () = sleep(limit) => Err(Stop::Failed(too_slow)),
-            () = interrupted => Err(Stop::Failed("interrupted".into())),
+            () = &mut interrupted => Err(Stop::Failed("interrupted".into())),
         };
-        // This is not cancelled, because it may be applied anyway.
-        let result = if result.is_ok() { self.target.finish().await } else { result };
+        // The last transaction may be applied even if it is cancelled, so it gets time of its own.
+        let result = match result {
+            Ok(()) => tokio::select! {
+                result = self.target.finish() => result,
+                () = sleep(limit) => Err(Stop::Failed(format!("the target does not respond. {UNFINISHED}"))),
+                () = interrupted => Err(Stop::Failed(format!("interrupted. {UNFINISHED}"))),
+            },
+            failed => failed,
+        };
         let Err(stop) = result else {
             say(format_args!("The last changes took {} ms.", began.elapsed().as_millis()));
             return Ok(());

@@ -27,6 +27,8 @@ pub struct Freeze<'a> {
     writable: Vec<(String, Permission)>,
     /// The other roles that may write to the range, apart from root.
     pub others: Vec<String>,
+    /// Whether one of the roles has a permission that is read-only already.
+    pub has_read_only: bool,
     /// Whether a request to freeze has had no response.
     is_unanswered: Cell<bool>,
 }
@@ -39,6 +41,7 @@ impl<'a> Freeze<'a> {
             roles,
             writable: Vec::new(),
             others: Vec::new(),
+            has_read_only: false,
             is_unanswered: Cell::new(false),
         };
         if roles.is_empty() {
@@ -65,6 +68,7 @@ impl<'a> Freeze<'a> {
                     quote(role)
                 )));
             }
+            freeze.has_read_only |= !permissions.iter().all(may_write);
             for permission in permissions.into_iter().filter(may_write) {
                 freeze.check(role, &permission)?;
                 freeze.writable.push((role.clone(), permission));

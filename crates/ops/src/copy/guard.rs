@@ -8,14 +8,13 @@ use rusd_client::pb::Event;
 use rusd_client::pb::event::EventType;
 use std::collections::VecDeque;
 
-/// The commits that wait for their events. Those that write only the record never get any, so the
-/// watch is asked for progress once there are this many.
-const UNCONFIRMED_COMMITS: usize = 64;
+/// The commits that are remembered. Those that write only the record never get an event.
+const MAX_COMMITS: usize = 1 << 16;
 
 /// Compares the changes of the target's range with this copier's commits.
 pub struct Guard<'a> {
     feed: Feed<'a>,
-    /// The revisions of the commits whose events may still arrive, oldest first.
+    /// The revisions of the latest commits, oldest first.
     commits: VecDeque<i64>,
     /// Whether a deletion may be the expiry of a lease.
     pub allows_deletions: bool,
@@ -29,8 +28,8 @@ impl<'a> Guard<'a> {
 
     pub fn note_commit(&mut self, revision: i64) {
         self.commits.push_back(revision);
-        if self.commits.len() > UNCONFIRMED_COMMITS {
-            self.feed.request_progress();
+        if self.commits.len() > MAX_COMMITS {
+            self.commits.pop_front();
         }
     }
 
@@ -45,8 +44,6 @@ impl<'a> Guard<'a> {
                     return Ok(Some(kv.key));
                 }
             }
-            let confirmed = self.commits.partition_point(|commit| *commit <= self.feed.complete);
-            self.commits.drain(..confirmed);
             if revision.is_none_or(|revision| self.feed.complete >= revision) {
                 return Ok(None);
             }

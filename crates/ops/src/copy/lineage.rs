@@ -25,6 +25,7 @@ use rusd_gocompat::quote;
 const REVISION_TOLERANCE: i64 = 500;
 /// rusd adds 2^32 to the index when it restores a snapshot or takes over etcd's data.
 const INDEX_JUMP: u64 = 1 << 31;
+const STATUS_ATTEMPTS: u32 = 20;
 
 /// Notes where the source's log is.
 pub async fn note_log_position(source: &Side<'_>, record: &mut Record) -> Step {
@@ -48,54 +49,79 @@ pub async fn check(source: &Source<'_>, target: &Target<'_>) -> Step<bool> {
     if record.revision == 0 {
         return Ok(false);
     }
-    let status = side.status().await?.filter(|_| record.log_index > 0);
-    // Only the member that has served the linearizable read is known to be current.
-    if status.as_ref().is_some_and(|it| it.header.unwrap_or_default().member_id != header.member_id)
-    {
-        return Err(Stop::Retry("the source has failed over".into()));
-    }
-    let index = status.map(|status| status.raft_index.max(status.raft_applied_index));
+    let index = if record.log_index > 0 { current_index(side).await? } else { None };
     if let Some(index) = index.filter(|index| *index < record.log_index) {
         return replaced(format!("its Raft index fell from {} to {index}", record.log_index));
     }
-    match check_history(side, target).await {
-        Err(Stop::Compacted) => {}
-        Ok(false) => return check_survivors(source, header.revision, target).await.map(|()| true),
-        checked => return checked,
-    }
+    let has_history = match check_history(side, target).await {
+        Ok(true) if record.is_exact => return Ok(true),
+        Ok(is_confirmed) => Some(is_confirmed),
+        Err(Stop::Compacted) => None,
+        Err(stop) => return Err(stop),
+    };
     if let Some(entries) = index.map(|index| index - record.log_index) {
         let revisions = header.revision - record.log_revision;
-        if entries >= INDEX_JUMP || revisions > entries.cast_signed() + REVISION_TOLERANCE {
+        let has_jumped =
+            has_history.is_none() && revisions > entries.cast_signed() + REVISION_TOLERANCE;
+        if entries >= INDEX_JUMP || has_jumped {
             return replaced(format!(
-                "its history is gone, and it claims {revisions} revisions in {entries} log entries. A \
-                 `rusd copy` into the source can also have raised its revision"
+                "it claims {revisions} revisions in {entries} log entries. A `rusd copy` into the \
+                 source can also have raised its revision"
             ));
         }
     }
-    check_survivors(source, header.revision, target).await.map(|()| false)
+    if has_history != Some(true) {
+        check_survivors(source, header.revision, target).await?;
+    }
+    Ok(has_history.is_some())
 }
 
-/// Compares the source's state at the record's revision with the target's. Returns false if the
-/// target is not known to have exactly that state.
+/// The Raft index of a member that has served a linearizable read, and so is current.
+async fn current_index(source: &Side<'_>) -> Step<Option<u64>> {
+    // A proxy may send each request to another member.
+    for _ in 0..STATUS_ATTEMPTS {
+        let member_id = source.header().await?.member_id;
+        let Some(status) = source.status().await? else { break };
+        if status.header.unwrap_or_default().member_id == member_id {
+            return Ok(Some(status.raft_index.max(status.raft_applied_index)));
+        }
+    }
+    Ok(None)
+}
+
+/// Compares the source's history with what was copied. Returns false if that proves nothing.
 async fn check_history(source: &Side<'_>, target: &Target<'_>) -> Step<bool> {
     let record = &target.record;
-    let revision = record.revision;
+    let (key, revision) = (&record.newest_key, record.revision);
+    let differs = |at| replaced(format!("{} is not what it was at revision {at}", quote(key)));
     let count = source.count(revision).await?;
-    if !record.is_exact || record.has_real_leases {
-        return Ok(false);
+    if !record.is_exact {
+        // The target is a mixture, so only its newest put can be looked up.
+        if key.is_empty() {
+            return Ok(false);
+        }
+        return match source.get(key, record.newest_revision).await {
+            Ok(Some(kv)) if kv.mod_revision == record.newest_revision => Ok(true),
+            Ok(_) => differs(record.newest_revision),
+            Err(Stop::Compacted) => Ok(false),
+            Err(stop) => Err(stop),
+        };
     }
-    let key = &record.newest_key;
+    // The target may lack keys whose real leases have expired.
+    let may_lack = record.has_real_leases;
     if !key.is_empty() {
-        let wanted = source.get(key, revision).await?;
-        let found = target.side.get(key, 0).await?;
-        let is_same_put =
-            wanted.as_ref().is_none_or(|it| it.mod_revision == record.newest_revision);
-        if !is_same_put || wanted.map(|it| it.value) != found.map(|it| it.value) {
-            return replaced(format!("{} is not what it was at revision {revision}", quote(key)));
+        match (source.get(key, revision).await?, target.side.get(key, 0).await?) {
+            (Some(wanted), _) if wanted.mod_revision != record.newest_revision => {
+                return differs(revision);
+            }
+            (Some(wanted), Some(found)) if wanted.value == found.value => {}
+            (Some(_), None) if may_lack => {}
+            (None, None) => {}
+            _ => return differs(revision),
         }
     }
     let copied = target.side.count(0).await?;
-    if count != copied {
+    if count < copied || (count > copied && !may_lack) {
         return replaced(format!("it has {count} keys at revision {revision}, not {copied}"));
     }
     Ok(true)

@@ -37,8 +37,9 @@ pub async fn make<'a>(
 ) -> Step<Plan<'a>> {
     let (source_id, issued) = source.identity().await?;
     let count = source.count(0).await?;
-    let found = target::find(target, &request.prefix).await?;
+    let mut found = target::find(target, &request.prefix).await?;
     let present = target.count(0).await?;
+    found.is_empty = present == 0 && found.record.is_none();
     let raising = target.raising().await?;
     say(format_args!("Copy of {}", target.keys.described));
     say(format_args!("  from {}: {} at revision {issued}", source.name(), counted(count, "key")));
@@ -50,6 +51,9 @@ pub async fn make<'a>(
     ));
     say("Users, roles, passwords and limits are not copied.");
 
+    if count == 0 && request.mode == Mode::CutOver {
+        return Err(Stop::Refused("the source has no such keys. Check --prefix".into()));
+    }
     // A restore that was interrupted begins again, because it may be from another backup.
     let continued = found.record.as_ref().filter(|it| !request.replaces && it.source_id != 0);
     let mut is_destructive = false;
@@ -66,9 +70,6 @@ pub async fn make<'a>(
         }
         (None, _) if present > 0 => {
             is_destructive = check_present_keys(request, source, count, target, &found).await?;
-        }
-        (None, _) if count == 0 && request.mode == Mode::CutOver => {
-            return Err(Stop::Refused("the source has no such keys. Check --prefix".into()));
         }
         (None, _) if count == 0 => say("Warning: the source has no such keys. Check --prefix."),
         (None, _) => {}
@@ -98,10 +99,17 @@ pub async fn make<'a>(
     if is_destructive && !request.is_confirmed && !request.is_dry_run {
         crate::undo::show::confirm()?;
     }
-    let fresh = continued.is_none().then(|| match &found.record {
-        // Its leases must still be found, and its keys keep their revisions.
-        Some(old) => Record { id: old.id, floor: old.floor, source_id, ..Record::default() },
-        None => Record { id: rand::random(), source_id, ..Record::default() },
+    let fresh = continued.is_none().then(|| {
+        let old = found.record.as_ref();
+        Record {
+            // The leases of an earlier copy must still be found, and its keys keep their revisions.
+            id: old.map_or_else(rand::random, |old| old.id),
+            floor: old.map(|old| old.floor).filter(|floor| *floor > issued).unwrap_or(0),
+            source_id,
+            // The target's own keys may expire until they are replaced.
+            has_real_leases: present > 0,
+            ..Record::default()
+        }
     });
     Ok(Plan { found, fresh, raising, margin, fence })
 }
@@ -174,6 +182,10 @@ async fn plan_live<'a>(request: &'a Request, source: &'a Side<'a>) -> Step<Optio
     let freeze = Freeze::plan(source, &request.roles).await?;
     for role in &freeze.others {
         say(format_args!("Warning: the role {} can also write, and is not frozen.", quote(role)));
+    }
+    if freeze.has_read_only {
+        say("A permission is read-only already, and stays so even if this command fails.");
+        say("If a cut-over that was killed has frozen it, that one printed how to undo it.");
     }
     if freeze.is_empty() {
         say(match request.roles[..] {

@@ -12,7 +12,7 @@ use super::side::{Role, Side};
 use super::source::{SavedKeys, Source};
 use super::target::{self, Target};
 use super::{BackupFiles, RETRY_DELAY, Step, Stop, counted, file, lineage, say, sync};
-use crate::raise::{Raising, WIDE_MARGIN};
+use crate::raise::{MAX_WRITTEN_GAP, Raising, WIDE_MARGIN};
 use crate::undo::RecordsLocation;
 use crate::undo::cli::KeyRange;
 use crate::undo::cluster::Cluster;
@@ -186,9 +186,19 @@ impl<'a> Copier<'a> {
         let Self { request, source, .. } = *self;
         self.target.reload().await?;
         self.metrics.update(&self.target.record, 0);
+        if source.live().is_some() {
+            self.target.start_guard().await?;
+        }
+        // No transaction of an earlier attempt can be applied after this one.
+        self.target.commit(Vec::new()).await?;
+        let mut leases = Leases::load(&self.target, source.live().is_none()).await?;
+        // This comes before any request to the source, which may be down. The pass brings back the
+        // keys that have expired already.
+        if self.target.record.has_real_leases {
+            leases.hold(&mut self.target).await?;
+        }
         if let Some(side) = source.live() {
             self.check_distinct(side).await?;
-            self.target.start_guard().await?;
         } else {
             let side = self.target.side;
             let (current, saved) = (side.revision().await?, source.revision().await?);
@@ -197,7 +207,6 @@ impl<'a> Copier<'a> {
             raised.await.map_err(|error| side.stop_raising(error))?;
         }
         let has_history = lineage::check(source, &self.target).await?;
-        let mut leases = Leases::load(&self.target, source.live().is_none()).await?;
         if request.mode != Mode::Follow || self.target.record.floor == 0 {
             self.lift().await?;
         }
@@ -269,7 +278,13 @@ impl<'a> Copier<'a> {
                 && self.plan.margin < WIDE_MARGIN
             {
                 let used = (issued - before).saturating_mul(MARGIN_GROWTH);
-                self.plan.margin = used.clamp(self.plan.margin, WIDE_MARGIN);
+                let affordable = match self.plan.raising {
+                    Raising::ByCall => WIDE_MARGIN,
+                    Raising::ByWriting(_) => {
+                        MAX_WRITTEN_GAP - (issued - self.target.written_at).max(0)
+                    }
+                };
+                self.plan.margin = self.plan.margin.max(used.min(affordable));
             }
             let allows_lower = self.request.allows_lower_revisions;
             self.keeps_floor =

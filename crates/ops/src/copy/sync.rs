@@ -15,6 +15,8 @@ use crate::undo::plan::kubernetes_kind;
 use crate::undo::progress::Progress;
 use rusd_client::pb::KeyValue;
 
+/// A pass saves its position at least this often.
+const SAVE_INTERVAL: std::time::Duration = std::time::Duration::from_millis(500);
 /// How many keys of each kind of difference are named.
 const EXAMPLES: u64 = 5;
 
@@ -94,10 +96,6 @@ pub async fn run(
     // An API server may be running on keys that are restored. It resumes a watch after the last
     // revision that it has seen, and so would miss other objects with that revision.
     let separates_objects = source.live().is_none() && target.side.count(0).await? > 0;
-    // The pass then brings back the keys whose real leases have expired.
-    if target.record.has_real_leases {
-        leases.hold(target).await?;
-    }
     loop {
         pass(source, target, leases, separates_objects, written).await?;
         if target.record.is_exact {
@@ -196,7 +194,10 @@ async fn write(
         }
     }
     target.commit_all(ops).await?;
-    // The next transaction stores it.
+    // The next transaction stores it. A long run of equal keys needs one of its own.
     target.record.pass_key = next_key;
+    if target.committed_at.elapsed() > SAVE_INTERVAL {
+        target.commit(Vec::new()).await?;
+    }
     Ok(count)
 }

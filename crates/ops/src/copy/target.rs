@@ -19,7 +19,7 @@ use rusd_client::pb::{
 };
 use rusd_ctl::client::{RpcError, TOO_MANY_OPS, method, prefix_end};
 use rusd_gocompat::quote;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
 /// A larger transaction of the source is split. etcd recommends no larger requests.
 const TXN_BYTES_MAX: usize = 10 << 20;
@@ -29,6 +29,9 @@ const DEFAULT_TXN_BYTES: usize = (3 << 19) - 4096;
 const BATCH: TxnLimit = TxnLimit { ops: 500, bytes: 1 << 20 };
 /// How often the last transaction is sent. Writers may be waiting for it.
 const FINISH_ATTEMPTS: u32 = 5;
+/// What is known if the last transaction has had no response.
+pub const UNFINISHED: &str = "All keys are copied, but the target may or may not still be a \
+    standby. `rusd copy --promote --dry-run` shows which";
 
 /// The size of a transaction.
 #[derive(Clone, Copy, Debug)]
@@ -45,6 +48,7 @@ pub struct Target<'a> {
     /// The revisions at which the record and the owner key were written last.
     pub written_at: i64,
     claimed_at: i64,
+    pub committed_at: Instant,
     /// Lowered when the target rejects a request as too large.
     max_bytes: usize,
     /// Watches for other writers, if that is wanted.
@@ -56,6 +60,10 @@ pub struct Found {
     pub record: Option<Record>,
     /// The revision at which it was created; 0 without one.
     created_at: i64,
+    /// The revision of the last claim; 0 without one.
+    claimed_at: i64,
+    /// Whether the plan relies on the range having no keys.
+    pub is_empty: bool,
     /// The target's revision before it was read.
     pub read_at: i64,
 }
@@ -65,7 +73,9 @@ pub struct Found {
 /// # Errors
 /// Another copy covers a part of the range.
 pub async fn find(side: &Side<'_>, prefix: &[u8]) -> Step<Found> {
-    let mut found = Found { record: None, created_at: 0, read_at: side.revision().await? };
+    let read_at = side.revision().await?;
+    let claimed_at = side.get(&owner_key(prefix), 0).await?.map_or(0, |kv| kv.mod_revision);
+    let mut found = Found { record: None, created_at: 0, claimed_at, is_empty: false, read_at };
     let mut records = side.list_bookkeeping(RECORDS);
     while let Some(kv) = records.next().await? {
         let other = kv.key.strip_prefix(RECORDS).unwrap_or_default();
@@ -100,20 +110,27 @@ impl<'a> Target<'a> {
         };
         let mut success = vec![put(owner_key(prefix), Vec::new(), 0)];
         success.extend(fresh.map(|record| put(record_key(prefix), record.encode_to_vec(), 0)));
-        let compare = vec![
+        let mut compare = vec![
+            // A claim whose response was lost must not be applied after the next one.
+            unchanged(owner_key(prefix), found.claimed_at),
             created(CompareResult::Equal, &record_key(prefix), Vec::new(), found.created_at),
             created(CompareResult::Less, RECORDS, prefix_end(RECORDS), found.read_at + 1),
         ];
+        if found.is_empty {
+            let KeyRange { key, end, .. } = side.keys;
+            compare.push(created(CompareResult::Less, key, end.clone(), found.read_at + 1));
+        }
         let request = TxnRequest { compare, success, failure: Vec::new() };
         let response: TxnResponse = side.call(method::TXN, &request).await?;
         if !response.succeeded {
-            return Err(Stop::Retry("another copy has begun or ended meanwhile".into()));
+            return Err(Stop::Retry("the target has changed since the plan was made".into()));
         }
         Ok(Self {
             side,
             prefix,
             record: Record::default(),
             written_at: 0,
+            committed_at: Instant::now(),
             claimed_at: response.header.unwrap_or_default().revision,
             max_bytes: TXN_BYTES_MAX,
             guard: None,
@@ -133,7 +150,8 @@ impl<'a> Target<'a> {
             }
             _ => Err(Stop::Refused(
                 "this copier has stopped, because another `rusd copy` has taken over the range. \
-                 That is expected after a cut-over or a promotion"
+                 That is expected after a cut-over or a promotion. Otherwise the target may have \
+                 been restored"
                     .into(),
             )),
         }
@@ -208,10 +226,11 @@ impl<'a> Target<'a> {
     /// has seen everything up to it.
     pub async fn check_guard(&mut self, revision: Option<i64>) -> Step {
         let Some(guard) = &mut self.guard else { return Ok(()) };
-        match guard.foreign_key(revision).await? {
-            Some(key) => self.refuse_foreign(key).await,
-            None => Ok(()),
+        let Some(key) = guard.foreign_key(revision).await? else { return Ok(()) };
+        if self.record.has_real_leases && self.side.get(&key, 0).await?.is_none() {
+            return Err(Stop::Retry("a lease has expired on the target".into()));
         }
+        self.refuse_foreign(key).await
     }
 
     /// Records that someone else has changed a key, and stops. If that was another copier, or a
@@ -238,19 +257,15 @@ impl<'a> Target<'a> {
             match (record, stop) {
                 (Ok(None), _) => return Ok(()),
                 (_, Stop::Retry(_)) if attempts < FINISH_ATTEMPTS => sleep(RETRY_DELAY).await,
+                (Err(_), Stop::Retry(reason)) => {
+                    return Err(Stop::Failed(format!("{reason}. {UNFINISHED}")));
+                }
                 (_, stop) => return Err(stop),
             }
         }
     }
 
     async fn send(&mut self, first: RequestOp, ops: Vec<RequestOp>) -> Step {
-        let unchanged = |key: Vec<u8>, revision| Compare {
-            result: CompareResult::Equal.into(),
-            target: CompareTarget::Mod.into(),
-            key,
-            range_end: Vec::new(),
-            target_union: Some(TargetUnion::ModRevision(revision)),
-        };
         let count = ops.len();
         let request = TxnRequest {
             compare: vec![
@@ -265,6 +280,7 @@ impl<'a> Target<'a> {
         match self.side.try_call::<_, TxnResponse>(method::TXN, &request).await {
             Ok(response) if response.succeeded => {
                 self.written_at = response.header.unwrap_or_default().revision;
+                self.committed_at = Instant::now();
                 Ok(())
             }
             Ok(_) => {
@@ -304,6 +320,16 @@ pub fn foreign_write(record: &Record) -> Stop {
          To keep its keys, run `rusd copy --promote`. To overwrite them, add --replace",
         quote(&record.foreign_key)
     ))
+}
+
+fn unchanged(key: Vec<u8>, revision: i64) -> Compare {
+    Compare {
+        result: CompareResult::Equal.into(),
+        target: CompareTarget::Mod.into(),
+        key,
+        range_end: Vec::new(),
+        target_union: Some(TargetUnion::ModRevision(revision)),
+    }
 }
 
 /// Arranges operations so that no level of the transaction exceeds `max_ops`.
