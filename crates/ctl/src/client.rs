@@ -30,7 +30,7 @@ pub async fn client_of(
 
 /// Creates a client for one of rusd's own commands, which do not log failed attempts.
 pub async fn quiet_client(settings: &Settings) -> Outcome<Client> {
-    let client = create(settings, &settings.endpoints, log::SILENT, WhenDown::Wait)?;
+    let client = unauthenticated_client(settings)?;
     let login = client.log_in().await;
     match login {
         Ok(()) => Ok(client),
@@ -39,6 +39,11 @@ pub async fn quiet_client(settings: &Settings) -> Outcome<Client> {
         }
         Err(failure) => fail(NO_CONNECTION, failure),
     }
+}
+
+/// Like [`quiet_client`], but the caller logs in.
+pub fn unauthenticated_client(settings: &Settings) -> Outcome<Client> {
+    create(settings, &settings.endpoints, log::SILENT, WhenDown::Wait)
 }
 
 /// Describes an RPC that no endpoint has answered. `action` completes "cannot".

@@ -87,10 +87,13 @@ async fn the_source_is_writable_after_a_failed_move() {
     assert_eq!(keys(&target, "/blue/leased").await[0].lease, 7);
     assert!(!tenant_can_write(&source, "/blue/b"));
     // What an operator runs if the command was killed.
-    let printed = failed.stdout.lines().find_map(|line| line.strip_prefix("  etcdctl "));
+    let printed = failed.stdout.lines().find(|line| line.contains(" etcdctl ")).expect("a command");
     let mut shell = Command::new("sh");
-    shell.arg("-c").arg(format!("\"$0\" {}", printed.expect("a command")));
-    shell.arg(rusd_testkit::tool("etcdctl")).env("ETCDCTL_USER", "root:root-secret");
+    shell
+        .arg("-c")
+        .arg(printed.replace(" etcdctl ", " \"$0\" "))
+        .arg(rusd_testkit::tool("etcdctl"));
+    shell.env("ETCDCTL_PASSWORD", "root-secret").env("ETCDCTL_ENDPOINTS", "http://127.0.0.1:1");
     assert_eq!(run(shell, TEST_TIMEOUT).code, Some(0));
     assert!(tenant_can_write(&source, "/blue/b"));
 }

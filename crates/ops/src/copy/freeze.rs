@@ -10,7 +10,8 @@ use rusd_client::pb::{
     AuthStatusResponse, AuthUserGetRequest, AuthUserGetResponse, AuthUserListRequest,
     AuthUserListResponse,
 };
-use rusd_ctl::client::{method, prefix_end};
+use rusd_ctl::client::{User, method, prefix_end};
+use rusd_ctl::settings::Settings;
 use rusd_gocompat::{quote, shell_quote};
 use std::cell::Cell;
 use std::time::Duration;
@@ -187,10 +188,23 @@ impl<'a> Freeze<'a> {
         granting.await.map(|_: AuthRoleGrantPermissionResponse| ())
     }
 
-    /// Prints the command that does what [`Self::undo`] does. It needs the credentials of root in
-    /// etcdctl's variables.
+    /// Prints the command that does what [`Self::undo`] does. It uses variables, because etcdctl
+    /// refuses a flag whose variable is set. It asks for the password, if there is one.
     pub fn print_undo(&self) {
-        let endpoints = shell_quote(self.side.address());
+        let Settings { secure, user, .. } = &self.side.cluster.settings;
+        let name = if let User::Password(name, _) = user { &name[..] } else { "" };
+        let variables = [
+            ("ENDPOINTS", &self.side.address()[..]),
+            ("CACERT", &secure.ca_file),
+            ("CERT", &secure.certificate),
+            ("KEY", &secure.key),
+            ("USER", name),
+        ]
+        .into_iter()
+        .filter(|(_, value)| !value.is_empty())
+        .map(|(name, value)| format!("ETCDCTL_{name}={}", shell_quote(value)))
+        .collect::<Vec<_>>()
+        .join(" ");
         let word = |bytes: &[u8]| shell_quote(String::from_utf8_lossy(bytes));
         let command = |(role, it): &(String, Permission)| {
             let (flag, end) = match &it.range_end[..] {
@@ -202,8 +216,7 @@ impl<'a> Freeze<'a> {
             let key = word(if it.key == [0] { b"" } else { &it.key });
             let role = shell_quote(role);
             format!(
-                "etcdctl --endpoints={endpoints} role grant-permission{flag} -- {role} readwrite \
-                 {key}{end}"
+                "{variables} etcdctl role grant-permission{flag} -- {role} readwrite {key}{end}"
             )
         };
         say(format_args!("  {}", Vec::from_iter(self.writable.iter().map(command)).join(" && ")));

@@ -17,7 +17,7 @@ use crate::undo::RecordsLocation;
 use crate::undo::cli::KeyRange;
 use crate::undo::cluster::Cluster;
 use rusd_ctl::Invocation;
-use rusd_ctl::client::quiet_client;
+use rusd_ctl::client::unauthenticated_client;
 use rusd_ctl::exit::{FAILED, Outcome, fail};
 use rusd_ctl::print::stderr_escaped;
 use rusd_ctl::settings::Settings;
@@ -46,7 +46,7 @@ pub async fn command(call: Invocation, files: &dyn BackupFiles) -> Outcome {
     let source = match origin {
         None => None,
         Some(Origin::Cluster(settings)) => {
-            cluster = connect(&settings, "source").await?;
+            cluster = connect(&settings, Role::Source).await?;
             Some(Source::Cluster(Side::new(&cluster, &keys, Role::Source, request.rate)))
         }
         Some(Origin::Backup(location, at)) => {
@@ -81,7 +81,7 @@ pub async fn command(call: Invocation, files: &dyn BackupFiles) -> Outcome {
         }
         (Destination::File(_), None) => unreachable!("only --promote has no source"),
         (Destination::Cluster(settings), source) => {
-            let cluster = connect(&settings, "target").await?;
+            let cluster = connect(&settings, Role::Target).await?;
             let side = Side::new(&cluster, &keys, Role::Target, request.rate);
             match source {
                 Some(source) => Ok(copy(&request, source, &side, &metrics).await?),
@@ -91,10 +91,11 @@ pub async fn command(call: Invocation, files: &dyn BackupFiles) -> Outcome {
     }
 }
 
-async fn connect(settings: &Settings, name: &str) -> Outcome<Cluster> {
-    match quiet_client(settings).await {
-        Ok(client) => Ok(Cluster::new(client, settings)),
-        Err(error) => fail(FAILED, format!("the {name}: {error}")),
+async fn connect(settings: &Settings, role: Role) -> Outcome<Cluster> {
+    let client = unauthenticated_client(settings)?;
+    match client.log_in().await {
+        Ok(()) => Ok(Cluster::new(client, settings)),
+        Err(failure) => fail(FAILED, role.describe(&settings.endpoints, &failure.reason())),
     }
 }
 

@@ -34,6 +34,23 @@ pub enum Role {
     Target,
 }
 
+impl Role {
+    /// Describes a failure at this end, with a remedy for the usual mistakes with TLS.
+    pub fn describe(self, endpoints: &[String], reason: &str) -> String {
+        let (name, flag) = if self == Self::Source { ("source", "from") } else { ("target", "to") };
+        let advice = match reason {
+            _ if reason.contains("certificate required") => {
+                format!(". Give --{flag}-cert and --{flag}-key")
+            }
+            "EOF" if endpoints.iter().any(|url| url.starts_with("http://")) => {
+                ". If it uses TLS, write https://".into()
+            }
+            _ => String::new(),
+        };
+        format!("the {name} {}: {reason}{advice}", endpoints.join(","))
+    }
+}
+
 /// One cluster, and the range that is copied.
 pub struct Side<'a> {
     pub cluster: &'a Cluster,
@@ -60,8 +77,7 @@ impl<'a> Side<'a> {
 
     /// Classifies a failed request.
     pub fn stop(&self, failure: RpcError) -> Stop {
-        let name = if self.role == Role::Source { "source" } else { "target" };
-        let message = format!("the {name} {}: {}", self.address(), failure.reason());
+        let message = self.role.describe(self.cluster.client.endpoints(), &failure.reason());
         // A lease may have expired just before a write that needed it or one of its keys.
         let passing = [NO_SPACE, LEASE_NOT_FOUND, "etcdserver: key not found"];
         match &failure.text[..] {
