@@ -1,6 +1,6 @@
-//! The last steps of a move. Whatever takes time in proportion to the data is done before the
-//! writers are stopped. During the pause the copier only applies the last changes, and checks that
-//! nobody else has written on either side.
+//! The last steps of a move. The values are copied and compared before the writers are stopped.
+//! During the pause the copier applies the last changes, counts the keys on both sides, and checks
+//! that nobody else has written. On etcd, counting takes time in proportion to the keys.
 
 use super::feed::{Feed, POLL_INTERVAL};
 use super::follow::{Follower, check_frozen, still_written};
