@@ -4,7 +4,7 @@
 #![warn(clippy::large_futures)]
 
 use super::large_range::{self, RangeOutput};
-use super::response_budget::{COUNTED_BYTES, LARGE_BYTES, Reservation};
+use super::response_budget::{LARGE_BYTES, Reservation};
 use super::{
     Api, blocking, blocking_read, child_spans, range_stream, response_size, status, unpack,
     with_reservation,
@@ -31,6 +31,9 @@ use tonic::{Request, Response, Status};
 /// A txn with more operations takes milliseconds per step, so it must not block other requests on
 /// its thread.
 const LARGE_TXN_OPS: usize = 1000;
+/// A response is estimated in its connection's task up to this size. That covers a large pod, and
+/// at most 2,000 keys.
+const INLINE_ESTIMATE_BYTES: usize = 64 << 10;
 
 /// How long a physical compaction waits for the watch dispatcher to read the events that it would
 /// erase. A healthy dispatcher needs far less.
@@ -173,6 +176,18 @@ fn estimated_size(kvs: &[KeyValue]) -> usize {
     kvs.iter().map(|kv| kv.key.len() + kv.value.len() + 32).sum()
 }
 
+/// Counts the keys that the operations of a txn return.
+fn count_keys(responses: &[command::Response]) -> usize {
+    let keys = |response: &command::Response| match response {
+        command::Response::Range(result) => result.kvs.len(),
+        command::Response::Put { prev_kv, .. } => usize::from(prev_kv.is_some()),
+        command::Response::DeleteRange { prev_kvs, .. } => prev_kvs.len(),
+        command::Response::Txn { responses, .. } => count_keys(responses),
+        _ => 0,
+    };
+    responses.iter().map(keys).sum()
+}
+
 /// Whether a txn has more operations than [`LARGE_TXN_OPS`].
 fn is_large_txn(txn: &pb::TxnRequest) -> bool {
     fn count(txn: &pb::TxnRequest, counted: usize) -> usize {
@@ -239,8 +254,8 @@ impl Api {
             return Err(Error::RequestTooLarge.into());
         }
         // The more keys there are to count, the further the counting moves from other requests.
-        let mut bytes = response_size::of_command(&store, &command, COUNTED_BYTES);
-        if bytes >= COUNTED_BYTES {
+        let mut bytes = response_size::of_command(&store, &command, INLINE_ESTIMATE_BYTES);
+        if bytes >= INLINE_ESTIMATE_BYTES {
             leave_connection().await;
             bytes = response_size::of_command(&store, &command, LARGE_BYTES);
         }
@@ -279,9 +294,11 @@ impl Api {
         };
         match response {
             command::Response::Txn { revision, succeeded, responses } => {
+                let keys = count_keys(&responses);
+                // A compare-and-swap reserves for its failure branch, which seldom runs.
+                let reserved = reserved.filter(|_| keys > 0);
                 let convert = || responses.into_iter().map(rusd_api::txn_op).collect();
-                // Only a response with a reservation can have many keys.
-                let responses = run_if_large(reserved.is_some(), convert).await;
+                let responses = run_if_large(keys > LARGE_TXN_OPS, convert).await;
                 Ok(with_reservation(
                     pb::TxnResponse { header: self.header(revision), succeeded, responses },
                     reserved,
@@ -453,6 +470,24 @@ mod tests {
     }
     fn range(serializable: bool) -> pb::RequestOp {
         op(Request::RequestRange(pb::RangeRequest { serializable, ..Default::default() }))
+    }
+
+    /// A txn whose count is 0 is sent without a reservation.
+    #[test]
+    fn every_key_of_a_response_is_counted() {
+        use command::Response::{DeleteRange, Put, Range, Txn};
+        let kvs = |count| vec![KeyValue::default(); count];
+        let nested = vec![
+            Put { revision: 2, prev_kv: kvs(1).pop() },
+            DeleteRange { revision: 2, deleted: 9, prev_kvs: kvs(2) },
+            Range(rusd_storage::RangeResult { kvs: kvs(4), ..Default::default() }),
+        ];
+        let swapped = Put { revision: 2, prev_kv: None };
+        assert_eq!(count_keys(std::slice::from_ref(&swapped)), 0);
+        assert_eq!(
+            count_keys(&[swapped, Txn { revision: 2, succeeded: true, responses: nested }]),
+            7
+        );
     }
 
     #[test]
