@@ -177,16 +177,20 @@ async fn a_heavily_used_connection_stays_open() {
 }
 
 /// The header blocks and the data of the response to one call on a new connection, whose body is
-/// sent as these frames.
+/// sent as these frames. The server has read all before the last frame when that is sent.
 async fn response(port: u16, method: &str, pieces: &[&[u8]]) -> (Vec<Vec<u8>>, Vec<u8>) {
     let mut client = BusyConnection::connect(port).await;
     let head = frame(HEADERS, END_HEADERS, 1, &call(&format!("/etcdserverpb.KV/{method}")));
     let flags = |at| if at + 1 == pieces.len() { END_STREAM } else { 0 };
-    let body = pieces.iter().enumerate().map(|(at, piece)| frame(DATA, flags(at), 1, piece));
-    client.send([head].into_iter().chain(body)).await;
+    let mut body: Vec<_> =
+        pieces.iter().enumerate().map(|(at, piece)| frame(DATA, flags(at), 1, piece)).collect();
+    let mut last = body.pop_if(|_| pieces.len() > 1);
+    let ping = last.is_some().then(|| frame(PING, 0, 0, b"12345678"));
+    client.send([head].into_iter().chain(body).chain(ping)).await;
     let (mut blocks, mut data) = (Vec::new(), Vec::new());
     loop {
         match client.wire.next(TEST_TIMEOUT).await.expect("a response") {
+            (PING, ACK, ..) => client.send(last.take()).await,
             (DATA, _, 1, payload) => data.extend(payload),
             (HEADERS, flags, 1, block) => {
                 blocks.push(block);
@@ -199,7 +203,8 @@ async fn response(port: u16, method: &str, pieces: &[&[u8]]) -> (Vec<Vec<u8>>, V
     }
 }
 
-/// A message in one frame is decoded directly, and one in two frames by tonic.
+/// A message is decoded directly, unless its first frame lacks a part of its length. Then tonic
+/// decodes it.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_request_gets_the_same_response_whole_or_in_pieces() {
     let cluster = Cluster::running(1, &[]).await;
@@ -227,7 +232,10 @@ async fn a_request_gets_the_same_response_whole_or_in_pieces() {
         ("two messages", "Range", get.repeat(2), true),
     ] {
         let whole = response(port, method, &[&body]).await;
-        assert!(whole == response(port, method, &[&body[..3], &body[3..]]).await, "{name}");
+        for cut in [3, 5, body.len()] {
+            let pieces = response(port, method, &[&body[..cut], &body[cut..]]).await;
+            assert!(whole == pieces, "{name}, cut after {cut} bytes");
+        }
         assert_eq!(count(&whole.1), usize::from(is_ok), "{name}");
     }
 }

@@ -2,14 +2,15 @@
 //! futures cost more than a small request itself.
 //!
 //! This is only a shorter way to the same handlers, and it takes only the plain case: one valid,
-//! uncompressed message that has arrived whole. tonic gets every other request, and encodes every
-//! large response. So compression, size limits and the errors for bad input exist only there.
+//! uncompressed message of at most [`REQUEST_BYTES_MAX`]. tonic gets every other request, and
+//! encodes every large response. So compression, size limits and the errors for bad input exist
+//! only there.
 
 use super::large_range::RangeOutput;
 use super::response_budget::COUNTED_BYTES;
 use super::{Api, find_header, range};
 use crate::small_calls::leave_connection;
-use bytes::{BufMut, Bytes};
+use bytes::{Buf, BufMut, Bytes};
 use futures::future::BoxFuture;
 use http::{HeaderMap, HeaderValue, header};
 use http_body::{Body, Frame};
@@ -26,6 +27,9 @@ use tonic::{Request, Response, Status};
 
 /// A gRPC message starts with a compression flag and its length.
 const PREFIX_BYTES: usize = 5;
+/// A larger request could take milliseconds, and so delay the other calls of its connection. Nearly
+/// all pods are smaller. No setting of `--max-request-bytes` makes tonic refuse this size.
+const REQUEST_BYTES_MAX: usize = 64 << 10;
 /// The largest response, as in etcd.
 pub const ENCODE_BYTES_MAX: usize = i32::MAX as usize;
 
@@ -55,12 +59,12 @@ impl DirectMethod {
     }
 
     /// Starts the call, if `body` is exactly one valid message. Only then does it take the headers
-    /// and extensions out of `request`.
+    /// and extensions out of `request`. Keys and values are slices of `body`.
     pub fn call(
         self,
         api: &Arc<Api>,
         request: &mut http::request::Parts,
-        body: &[u8],
+        body: Bytes,
     ) -> Option<Call> {
         let api = api.clone();
         Some(match self {
@@ -97,18 +101,22 @@ async fn call_range(api: &Api, request: Request<RangeRequest>) -> HttpResponse {
     range::with_chunks(response, chunks)
 }
 
+/// The length of a body that begins like this, if it may be called directly.
+pub fn body_bytes(start: &[u8]) -> Option<usize> {
+    let &[0, length @ ..] = start.first_chunk::<PREFIX_BYTES>()? else { return None };
+    let length = u32::from_be_bytes(length) as usize;
+    (length <= REQUEST_BYTES_MAX).then_some(PREFIX_BYTES + length)
+}
+
 fn decode<M: Message + Default>(
     request: &mut http::request::Parts,
-    body: &[u8],
+    mut body: Bytes,
 ) -> Option<Request<M>> {
-    let (&[0, ref length @ ..], message) = body.split_first_chunk::<PREFIX_BYTES>()? else {
-        return None;
-    };
-    if u32::from_be_bytes(*length) as usize != message.len() {
+    if body_bytes(&body)? != body.len() {
         return None;
     }
-    // This copies keys and values. As slices they would hold the connection's whole read buffer.
-    let message = M::decode(Bytes::copy_from_slice(message)).ok()?;
+    body.advance(PREFIX_BYTES);
+    let message = M::decode(body).ok()?;
     let metadata = MetadataMap::from_headers(std::mem::take(&mut request.headers));
     Some(Request::from_parts(metadata, std::mem::take(&mut request.extensions), message))
 }

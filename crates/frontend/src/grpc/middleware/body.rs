@@ -14,7 +14,7 @@ use rusd_server::limits::InFlightPermits;
 use rusd_watch::client_stats::{ClientConn, ClientCounter};
 use std::pin::Pin;
 use std::sync::Arc;
-use std::task::{Context, Poll, Waker, ready};
+use std::task::{Context, Poll, ready};
 use tokio_util::sync::WaitForCancellationFutureOwned;
 use tonic::{Code, Status};
 
@@ -57,10 +57,8 @@ impl Body for RequestBody {
 }
 
 /// A request body that counts bytes and messages.
-pub struct MeteredRequest<B: Body> {
+pub struct MeteredRequest<B> {
     body: B,
-    /// What [`Self::peek_whole`] has read, and the next poll returns.
-    peeked: Option<Option<Result<Frame<Bytes>, B::Error>>>,
     metrics: Arc<Metrics>,
     method: Option<Arc<Method>>,
     messages: MessageCounter,
@@ -70,7 +68,7 @@ pub struct MeteredRequest<B: Body> {
     writer: Option<Arc<ClientConn>>,
 }
 
-impl<B: Body> MeteredRequest<B> {
+impl<B> MeteredRequest<B> {
     /// Wraps a request body. `captured` keeps its start for the slow request log.
     pub fn new(
         body: B,
@@ -79,7 +77,7 @@ impl<B: Body> MeteredRequest<B> {
         captured: Option<Arc<Mutex<CapturedRequest>>>,
     ) -> Self {
         let messages = MessageCounter::default();
-        Self { body, peeked: None, metrics, method, messages, captured, writer: None }
+        Self { body, metrics, method, messages, captured, writer: None }
     }
 
     /// Also counts the bytes as written by this client.
@@ -89,22 +87,13 @@ impl<B: Body> MeteredRequest<B> {
 }
 
 impl MeteredRequest<RequestBody> {
-    /// Returns the body if all of it has arrived from the network, in one frame. It never waits,
-    /// and the body can still be read afterwards.
-    pub fn peek_whole(&mut self) -> Option<&Bytes> {
-        if !matches!(self.body, RequestBody::Connection(_)) {
-            return None;
-        }
-        let mut cx = Context::from_waker(Waker::noop());
-        if let Poll::Ready(frame) = Pin::new(&mut *self).poll_frame(&mut cx) {
-            self.peeked = Some(frame);
-        }
-        let frame = self.peeked.as_ref()?.as_ref()?.as_ref().ok()?;
-        frame.data_ref().filter(|_| self.body.is_end_stream())
+    /// Whether the body comes from a network connection.
+    pub fn is_from_connection(&self) -> bool {
+        matches!(self.body, RequestBody::Connection(_))
     }
 }
 
-impl<B: Body<Data = Bytes, Error: Unpin> + Unpin> Body for MeteredRequest<B> {
+impl<B: Body<Data = Bytes> + Unpin> Body for MeteredRequest<B> {
     type Data = Bytes;
     type Error = B::Error;
 
@@ -112,9 +101,6 @@ impl<B: Body<Data = Bytes, Error: Unpin> + Unpin> Body for MeteredRequest<B> {
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, B::Error>>> {
-        if let Some(frame) = self.peeked.take() {
-            return Poll::Ready(frame);
-        }
         let frame = ready!(Pin::new(&mut self.body).poll_frame(cx));
         if let Some(Ok(frame)) = &frame
             && let Some(data) = frame.data_ref()
@@ -135,10 +121,10 @@ impl<B: Body<Data = Bytes, Error: Unpin> + Unpin> Body for MeteredRequest<B> {
         Poll::Ready(frame)
     }
     fn is_end_stream(&self) -> bool {
-        self.peeked.is_none() && self.body.is_end_stream()
+        self.body.is_end_stream()
     }
     fn size_hint(&self) -> SizeHint {
-        if self.peeked.is_some() { SizeHint::default() } else { self.body.size_hint() }
+        self.body.size_hint()
     }
 }
 

@@ -14,6 +14,7 @@
 //! allocates no strings.
 
 mod body;
+mod collect;
 mod future;
 mod in_flight;
 mod messages;
@@ -25,6 +26,7 @@ mod traced;
 
 use self::body::MeteredRequest;
 pub use self::body::{RequestBody, ResponseBody};
+use self::collect::Collector;
 use self::future::ResponseFuture;
 use self::prechecks::Prechecks;
 pub use self::services::CallFuture;
@@ -36,7 +38,9 @@ use super::direct::DirectMethod;
 use super::transport::{self, ContentType};
 use super::{Api, find_header};
 use crate::metrics::Metrics;
+use crate::small_calls::leave_connection;
 use axum::Router;
+use http::request::Parts;
 use http::{Extensions, HeaderValue, Request, Response, Version};
 use rusd_logging::spans::Spans;
 use rusd_server::Server;
@@ -45,8 +49,10 @@ use rusd_server::audit::AuditedCall;
 use rusd_transport::RemotePeer;
 use rusd_watch::client_stats::{ClientConn, ClientCounter};
 use std::convert::Infallible;
+use std::future::poll_fn;
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::task::{Context, Poll, Waker, ready};
 use tokio::time::Instant;
 use tower::Service;
 
@@ -294,19 +300,42 @@ impl Middleware {
 }
 
 /// Calls a handler directly if possible, and otherwise through tonic. Also returns whether the call
-/// is small enough for its connection's task. A direct one is, since a frame has at most 16 KiB.
+/// may begin in its connection's task.
 fn dispatch(
     services: &Services,
     request: Request<MeteredRequest<RequestBody>>,
 ) -> (CallFuture, bool) {
-    let (mut head, mut body) = request.into_parts();
-    if let Some(method) = DirectMethod::of(&head)
-        && let Some(whole) = body.peek_whole()
-        && let Some(call) = method.call(services.api(), &mut head, whole)
+    let (mut head, body) = request.into_parts();
+    let Some(method) = DirectMethod::of(&head).filter(|_| body.is_from_connection()) else {
+        return (services.call(Request::from_parts(head, body)), false);
+    };
+    let mut body = Collector::new(body);
+    let try_direct =
+        move |api: &Arc<Api>, head: &mut Parts, body: &mut Collector<_>, cx: &mut Context<'_>| {
+            let Some(whole) = ready!(body.poll_whole(cx)) else { return Poll::Ready(None) };
+            let call = method.call(api, head, whole.clone());
+            if call.is_none() {
+                body.put_back(whole);
+            }
+            Poll::Ready(call)
+        };
+    // Most requests have arrived whole, and need no future for the waiting.
+    match try_direct(services.api(), &mut head, &mut body, &mut Context::from_waker(Waker::noop()))
     {
-        return (call, true);
+        Poll::Ready(Some(call)) => return (call, true),
+        Poll::Ready(None) => return (services.call(Request::from_parts(head, body)), false),
+        Poll::Pending => {}
     }
-    (services.call(Request::from_parts(head, body)), false)
+    let services = services.clone();
+    let call = async move {
+        if let Some(call) = poll_fn(|cx| try_direct(services.api(), &mut head, &mut body, cx)).await
+        {
+            return call.await;
+        }
+        leave_connection().await;
+        services.call(Request::from_parts(head, body)).await
+    };
+    (Box::pin(call), true)
 }
 
 /// Completes an RPC's audit record when its response begins.
