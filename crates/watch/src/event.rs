@@ -86,6 +86,20 @@ impl Drop for Event {
     }
 }
 
+/// Sets the missing previous values that are at hand, as they are for a watcher that keeps up.
+pub fn take_recent_previous(events: &[Arc<Event>], history: &dyn History) {
+    let missing: Vec<&Arc<Event>> = events.iter().filter(|event| event.lacks_previous()).collect();
+    if missing.is_empty() {
+        return;
+    }
+    let changes: Vec<&Record> = missing.iter().map(|event| &event.record).collect();
+    for (event, previous) in missing.iter().zip(history.recently_replaced(&changes)) {
+        if previous.is_some() {
+            event.set_previous(previous);
+        }
+    }
+}
+
 /// Loads the missing previous values in one batch, because each single lookup would read a whole
 /// frame. For a shared event, the first watcher that needs the value loads it.
 pub fn load_previous(events: &[Arc<Event>], history: &dyn History) {

@@ -40,6 +40,11 @@ pub trait History: Send + Sync + 'static {
     /// Returns the value of each key at its revision, in the same order; `None` if the key didn't
     /// exist or is compacted.
     fn values_at(&self, wanted: &[(Bytes, i64)]) -> Result<Vec<Option<KeyValue>>, ReadError>;
+    /// Returns the previous value of each change, if it is at hand. `None` means that
+    /// [`History::values_at`] must be asked. It never reads the disk.
+    fn recently_replaced(&self, changes: &[&Record]) -> Vec<Option<KeyValue>> {
+        vec![None; changes.len()]
+    }
 }
 
 /// A snapshot install replaces the store on disk first, and the one in memory shortly after.
@@ -77,6 +82,9 @@ impl History for StateHistory {
     }
     fn values_at(&self, wanted: &[(Bytes, i64)]) -> Result<Vec<Option<KeyValue>>, ReadError> {
         self.retry_if_replaced(|store| store.values_at(wanted))
+    }
+    fn recently_replaced(&self, changes: &[&Record]) -> Vec<Option<KeyValue>> {
+        self.0.store().recently_replaced(changes)
     }
 }
 

@@ -44,6 +44,8 @@ struct FakeHistory {
     reads: AtomicUsize,
     /// While set, reads fail.
     broken: AtomicBool,
+    /// The changes from this revision on have their previous values at hand.
+    recent_from: Mutex<i64>,
 }
 
 impl FakeHistory {
@@ -59,6 +61,7 @@ impl FakeHistory {
             lookup_calls: AtomicUsize::new(0),
             reads: AtomicUsize::new(0),
             broken: AtomicBool::new(false),
+            recent_from: Mutex::new(i64::MAX),
         })
     }
 
@@ -181,6 +184,13 @@ impl History for FakeHistory {
         self.lookup_calls.fetch_add(1, Ordering::SeqCst);
         self.lookups.fetch_add(wanted.len(), Ordering::SeqCst);
         Ok(wanted.iter().map(|(key, revision)| self.value_at(key, *revision)).collect())
+    }
+    fn recently_replaced(&self, changes: &[&Record]) -> Vec<Option<KeyValue>> {
+        let from = *self.recent_from.lock();
+        let previous = |Record { kv, revision, .. }: &Record| {
+            self.value_at(&kv.key, revision.main - 1).filter(|_| revision.main >= from)
+        };
+        changes.iter().copied().map(previous).collect()
     }
 }
 

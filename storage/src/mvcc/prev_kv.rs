@@ -2,7 +2,7 @@
 
 use super::entry::KeyVersion;
 use super::{ReadError, Store};
-use crate::types::{KeyValue, Revision};
+use crate::types::{KeyValue, Record, Revision};
 use bytes::Bytes;
 
 /// Keys looked up per lock acquisition.
@@ -15,6 +15,20 @@ enum ValueLocation {
 }
 
 impl Store {
+    /// What [`Self::values_at`] would return for the revision before each of these changes, if it
+    /// is among the recent changes. That needs neither a search in the tree nor the disk.
+    pub fn recently_replaced(&self, changes: &[&Record]) -> Vec<Option<KeyValue>> {
+        let index = self.index.read();
+        let compacted = self.compact_revision();
+        let replaced = |change: &&Record| {
+            let main = change.revision.main;
+            let item = index.recent.replaced_by(change.revision)?;
+            let is_previous = item.main() < main && item.key() == change.kv.key;
+            (is_previous && main > compacted).then(|| item.kv())
+        };
+        changes.iter().map(replaced).collect()
+    }
+
     /// The keys at these revisions, in the same order; `None` if a key didn't exist then, or if the
     /// revision is compacted. Each frame is read once for the whole batch, and only these keys are
     /// kept from it.

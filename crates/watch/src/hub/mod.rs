@@ -41,6 +41,9 @@ const EVENT_MEMORY_DIVISOR: u64 = 16;
 const MIN_EVENT_MEMORY_BYTES: u64 = 16 << 20;
 /// Up to this many previous values are loaded on the stream's own thread.
 const MAX_INLINE_LOOKUPS: usize = 8;
+/// A response of up to this many events, one batch of apply, first takes the previous values that
+/// are at hand.
+const MAX_RECENT_LOOKUPS: usize = 256;
 /// Previous values loaded per batch. They are scattered, so each batch reads nearly every frame.
 const LOOKUP_BATCH: usize = 1 << 14;
 /// Delay after a failed history read.
@@ -263,6 +266,9 @@ impl Hub {
     /// Loads missing previous values. Large sets are loaded in batches on the blocking pool,
     /// because streams share few threads.
     pub(super) async fn load_previous(&self, events: &[Arc<Event>]) {
+        if events.len() <= MAX_RECENT_LOOKUPS {
+            event::take_recent_previous(events, &*self.history);
+        }
         if events.iter().filter(|event| event.lacks_previous()).nth(MAX_INLINE_LOOKUPS).is_none() {
             return event::load_previous(events, &*self.history);
         }

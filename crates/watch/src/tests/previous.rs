@@ -87,3 +87,18 @@ async fn previous_values_are_looked_up_once() {
     }
     assert_eq!(fixture.history.lookups.load(Ordering::SeqCst), 2);
 }
+
+/// More than a few lookups would move to another thread.
+#[tokio::test(start_paused = true)]
+async fn only_previous_values_that_are_not_at_hand_are_looked_up() {
+    let fixture = Fixture::new();
+    let mut stream = fixture.stream();
+    stream.create(CreateRequest { prev_kv: true, ..create("a") });
+    assert!(next(&mut stream).await.created);
+    let revisions: Vec<i64> = (0..50).map(|_| fixture.history.put("a")).collect();
+    *fixture.history.recent_from.lock() = revisions[3];
+    let response = next(&mut stream).await;
+    let previous = response.events().iter().filter_map(|it| Some(it.previous()?.mod_revision));
+    assert_eq!(previous.collect::<Vec<_>>(), revisions[..49]);
+    assert_eq!(fixture.history.lookups.load(Ordering::SeqCst), 2);
+}

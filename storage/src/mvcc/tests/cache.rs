@@ -22,8 +22,12 @@ fn an_event_and_its_previous_value_need_no_frame_and_no_copy() {
         let previous = store.values_at(&[("k0".into(), revision - 1)]).expect("readable");
         let current = store.range(&range("k0", "")).expect("readable");
         assert_eq!(previous[0].as_ref().expect("it existed").value, "a".repeat(bytes));
+        assert_eq!(store.recently_replaced(&[&events[0]]), previous);
         assert_eq!(events[0].kv.value.as_ptr(), current.kvs[0].value.as_ptr());
         assert_eq!(frames.reads(), 0);
+        // As in etcd, a value from before the compact revision is gone.
+        store.compact(revision).expect("it is the current revision");
+        assert_eq!(store.recently_replaced(&[&events[0]]), [None]);
     }
 }
 
@@ -63,10 +67,12 @@ fn recent_changes_equal_the_frames() {
             for bytes_max in [1, usize::MAX] {
                 let handed = store.remaining_history(from, *revision, bytes_max).expect("readable");
                 assert!(handed == store.history(from, *revision, bytes_max).expect("readable"));
-                for Record { kv, .. } in handed.0 {
+                let at_hand = store.recently_replaced(&handed.0.iter().collect::<Vec<_>>());
+                for (Record { kv, .. }, at_hand) in handed.0.into_iter().zip(at_hand) {
                     let before = kv.mod_revision - 1;
                     let read = Range { key: kv.key.clone(), revision: before, ..Range::default() };
                     let stored = store.range(&read).expect("readable").kvs.pop();
+                    assert!(at_hand.is_none() || at_hand == stored);
                     assert!(store.values_at(&[(kv.key, before)]).expect("readable") == [stored]);
                 }
             }
