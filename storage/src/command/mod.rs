@@ -6,6 +6,7 @@ mod dictionary;
 mod encoded;
 mod limits;
 mod nested;
+mod peek;
 mod range;
 mod redacted;
 mod since;
@@ -26,13 +27,14 @@ pub use encoded::{
 };
 pub use generated::*;
 pub use nested::{NESTED_MAX, Nested};
+pub(crate) use peek::first_key;
+pub use peek::is_delta_txn;
 pub use redacted::Hidden;
 pub use since::{
     DELTAS_SINCE, DOWNGRADES_SINCE, FIRST_PROTOCOL, GRANTS_SINCE, LEASE_GRANTS_SINCE, LIMITS_SINCE,
     OVERDRAFTS_SINCE, RAISES_SINCE, since,
 };
 pub use tokens::TokenChange;
-pub use value_delta::is_delta_txn;
 
 /// Messages stored in the state ring besides key-value records.
 #[allow(missing_docs, clippy::all, clippy::pedantic)]

@@ -10,7 +10,6 @@
 use super::operation::Operation;
 use super::{Compare, DeltaTxn, Put, Txn, ValueDelta, compare, dictionary};
 use bytes::Bytes;
-use prost::encoding::{DecodeContext, decode_key, skip_field};
 
 /// A smaller value would save less than its encoding costs.
 const MIN_VALUE_BYTES: usize = 1 << 10;
@@ -19,23 +18,6 @@ const BLOCK_BYTES: usize = 32 << 10;
 /// A block's dictionary is the same part of the base, and this much on either side. Part of the log
 /// format.
 const MARGIN_BYTES: usize = 16 << 10;
-/// The number of the field `Proposal.delta_txn`.
-const FIELD_NUMBER: u32 = 46;
-
-/// Whether an encoded proposal holds a [`DeltaTxn`]. It reads only the outermost field headers.
-pub fn is_delta_txn(mut proposal: &[u8]) -> bool {
-    while !proposal.is_empty()
-        && let Ok((number, wire_type)) = decode_key(&mut proposal)
-    {
-        if number == FIELD_NUMBER {
-            return true;
-        }
-        if skip_field(wire_type, number, &mut proposal, DecodeContext::default()).is_err() {
-            break;
-        }
-    }
-    false
-}
 
 impl Compare {
     /// The mod revision that it requires of exactly this key, which must then exist.

@@ -152,14 +152,14 @@ impl KeyIndex {
             .find(|entry| entry.key() != after)
             .map(|entry| entry.item.clone());
         let Some(next) = next else { return };
-        let (resident, budget, clock) = (&mut self.resident, self.budget, &mut self.clock);
-        self.tree.for_each_in_leaf(next.key(), |entry| {
+        let (resident, budget) = (&mut self.resident, self.budget);
+        let last = self.tree.for_each_in_leaf(next.key(), |entry| {
             if resident.with_margin(budget).should_evict(&entry.item, budget) {
                 resident.remove(&entry.evict());
             }
-            *clock = Some(entry.item.clone());
             resident.with_margin(budget).exceeds(budget, false)
         });
+        self.clock = last.map(|entry| entry.item.clone());
     }
 
     /// Number of keys in a range at revision `at`; `None` if the count deltas don't go back that

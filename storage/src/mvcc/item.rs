@@ -272,6 +272,12 @@ impl PackedKv {
     }
 }
 
+/// Loads the start of these items into the CPU's cache. Items are scattered in memory, and a tight
+/// loop lets the CPU overlap their cache misses.
+pub fn prefetch<'a>(items: impl Iterator<Item = &'a PackedKv>) {
+    std::hint::black_box(items.fold(0, |all, item| all ^ item.0[0]));
+}
+
 impl AsRef<[u8]> for PackedKv {
     fn as_ref(&self) -> &[u8] {
         &self.0

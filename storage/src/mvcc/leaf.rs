@@ -1,11 +1,15 @@
 //! B+tree leaf with abbreviated keys.
 //!
 //! Each key is a separate allocation, so a binary search over the keys would miss the CPU cache at
-//! every step. The leaf therefore also stores each key's *head*: the eight bytes after the prefix
-//! shared by all keys. A search runs over the contiguous heads, then compares one or two full keys
-//! to confirm. Heads are only a hint; the keys decide.
+//! every step. The leaf therefore also stores a *hint* for each key: its *head*, which is the seven
+//! bytes after the prefix shared by all keys, and a short *fingerprint* of its end. A search runs
+//! over the contiguous hints, then compares one or two full keys to confirm. The keys decide.
+//!
+//! The fingerprint tells keys with the same head apart. For example, the pods of two Deployments
+//! share a leaf, and those of each differ only in their last characters.
 
 use super::entry::IndexEntry;
+use std::ops::Range;
 
 /// How many entries a leaf holds at most.
 pub const LEAF_ENTRIES: usize = 64;
@@ -14,8 +18,8 @@ pub const LEAF_ENTRIES: usize = 64;
 #[derive(Default)]
 pub struct Leaf {
     entries: Vec<IndexEntry>,
-    /// The head of each entry's key.
-    heads: Vec<u64>,
+    /// The hint for each entry's key.
+    hints: Vec<u64>,
     /// A lower bound on the length of the keys' common prefix.
     shared: usize,
 }
@@ -32,6 +36,17 @@ pub fn head(key: &[u8], at: usize) -> u64 {
     }
 }
 
+/// The bits of a hint that hold the key's head. The others hold its fingerprint.
+const HEAD: u64 = !0xff;
+/// The number of hints in a line of the CPU's cache.
+const HINTS_PER_LINE: usize = 8;
+
+/// A key's head from `at` on, followed by its fingerprint.
+fn hint(key: &[u8], at: usize) -> u64 {
+    let end = head(key, key.len().saturating_sub(8));
+    head(key, at) & HEAD | (end ^ end >> 32).wrapping_mul(0x9E37_79B9_7F4A_7C15) >> 56
+}
+
 /// Length of the common prefix of two keys.
 pub fn common_prefix_len(left: &[u8], right: &[u8]) -> usize {
     left.iter().zip(right).take_while(|(a, b)| a == b).count()
@@ -40,7 +55,7 @@ pub fn common_prefix_len(left: &[u8], right: &[u8]) -> usize {
 impl Leaf {
     fn of(entries: Vec<IndexEntry>) -> Self {
         let mut leaf = Self { entries, ..Self::default() };
-        leaf.rebuild_heads();
+        leaf.rebuild_hints();
         leaf
     }
 
@@ -59,29 +74,52 @@ impl Leaf {
         ends.map_or(0, |(first, last)| common_prefix_len(first.key(), last.key()))
     }
 
-    /// Updates the heads after a split, but only if the remaining keys share a longer prefix,
+    /// Updates the hints after a split, but only if the remaining keys share a longer prefix,
     /// because that reads every key.
     fn narrow(&mut self) {
         if self.common_prefix_len() > self.shared {
-            self.rebuild_heads();
+            self.rebuild_hints();
         }
     }
 
-    /// Recomputes the shared prefix and all heads.
-    fn rebuild_heads(&mut self) {
+    /// Recomputes the shared prefix and all hints.
+    fn rebuild_hints(&mut self) {
         self.shared = self.common_prefix_len();
-        self.heads.clear();
-        self.heads.extend(self.entries.iter().map(|entry| head(entry.key(), self.shared)));
+        self.hints.clear();
+        self.hints.extend(self.entries.iter().map(|entry| hint(entry.key(), self.shared)));
+    }
+
+    /// The positions of the entries with the key's head, and of the first with its fingerprint too.
+    fn hinted(&self, key: &[u8]) -> (Range<usize>, Option<usize>) {
+        let wanted = hint(key, self.shared);
+        // Unlike a binary search, this lets the CPU fetch all cache lines at the same time.
+        let first = self.hints.iter().filter(|hint| **hint < wanted & HEAD).count();
+        let has_head = |hint: &&u64| **hint & HEAD == wanted & HEAD;
+        let places = first..first + self.hints[first..].iter().take_while(has_head).count();
+        (places.clone(), places.into_iter().find(|at| self.hints[*at] == wanted))
+    }
+
+    /// Loads the hints into the CPU's cache.
+    pub fn prefetch_hints(&self) {
+        std::hint::black_box(self.hints.iter().step_by(HINTS_PER_LINE).fold(0, |all, it| all ^ it));
+    }
+
+    /// The entries that [`Self::find`] will probably compare: the key's own, or its neighbours.
+    pub fn likely_compared(&self, key: &[u8]) -> &[IndexEntry] {
+        let (Range { start, .. }, likely) = self.hinted(key);
+        let neighbours = start.saturating_sub(1)..self.entries.len().min(start + 1);
+        &self.entries[likely.map_or(neighbours, |at| at..at + 1)]
     }
 
     /// Returns the key's position, or its insertion point.
     pub fn find(&self, key: &[u8]) -> Result<usize, usize> {
-        let wanted = head(key, self.shared);
-        // Unlike a binary search, this lets the CPU fetch all cache lines at the same time.
-        let first = self.heads.iter().filter(|head| **head < wanted).count();
-        let equal_heads = self.heads[first..].iter().take_while(|head| **head == wanted).count();
+        let (equal_heads, likely) = self.hinted(key);
+        if let Some(at) = likely.filter(|at| self.entries[*at].key() == key) {
+            return Ok(at);
+        }
+        let first = equal_heads.start;
         let by_key = |entry: &IndexEntry| entry.key().cmp(key);
-        let place = self.entries[first..first + equal_heads]
+        let place = self.entries[equal_heads]
             .binary_search_by(by_key)
             .map(|at| first + at)
             .map_err(|at| first + at);
@@ -106,7 +144,7 @@ impl Leaf {
         }
         let mut right = Self {
             entries: self.entries.split_off(LEAF_ENTRIES / 2),
-            heads: self.heads.split_off(LEAF_ENTRIES / 2),
+            hints: self.hints.split_off(LEAF_ENTRIES / 2),
             shared: self.shared,
         };
         right.narrow();
@@ -123,25 +161,25 @@ impl Leaf {
         let neighbour = self.entries.get(at.saturating_sub(1));
         let fits = neighbour
             .is_some_and(|other| common_prefix_len(other.key(), entry.key()) >= self.shared);
-        let head = head(entry.key(), self.shared);
+        let hint = hint(entry.key(), self.shared);
         self.entries.insert(at, entry);
         if fits {
-            self.heads.insert(at, head);
+            self.hints.insert(at, hint);
         } else {
-            self.rebuild_heads();
+            self.rebuild_hints();
         }
     }
 
     /// Removes an entry.
     pub fn remove(&mut self, at: usize) -> IndexEntry {
-        self.heads.remove(at);
+        self.hints.remove(at);
         self.entries.remove(at)
     }
 
     /// Appends the entries of the next leaf to the right.
     pub fn append(&mut self, mut right: Leaf) {
         self.entries.append(&mut right.entries);
-        self.rebuild_heads();
+        self.rebuild_hints();
     }
 }
 

@@ -4,12 +4,15 @@
 //! Both are the index's own items, so an event and its `prev_kv` cost no copy and no disk read. A
 //! watcher that has fallen further behind reads frames.
 
-use super::item::PackedKv;
+use super::item::{PackedKv, prefetch};
 use crate::types::{Record, Revision};
 use std::collections::VecDeque;
 
 /// Eight full batches of apply.
 const MAX_CHANGES: usize = 2048;
+/// Dropping an item writes to it, long after it has left the CPU's cache. So this many of the next
+/// ones are prefetched together.
+const PREFETCHED_CHANGES: usize = 16;
 /// What a record counts besides its key and value, as in a read of frames.
 const RECORD_OVERHEAD_BYTES: usize = 64;
 
@@ -33,12 +36,14 @@ pub struct RecentChanges {
     complete_after: i64,
     bytes: usize,
     max_bytes: usize,
+    /// How many changes have left the queue.
+    dropped: usize,
 }
 
 impl RecentChanges {
     /// An empty queue for the changes after `revision`.
     pub fn new(revision: i64, max_bytes: usize) -> Self {
-        Self { changes: VecDeque::new(), complete_after: revision, bytes: 0, max_bytes }
+        Self { changes: VecDeque::new(), complete_after: revision, bytes: 0, max_bytes, dropped: 0 }
     }
 
     /// Adds the newest change, and drops the oldest ones beyond the limits.
@@ -52,6 +57,13 @@ impl RecentChanges {
         while (self.bytes > self.max_bytes || self.changes.len() >= MAX_CHANGES)
             && let Some(oldest) = self.changes.pop_front()
         {
+            self.dropped = self.dropped.wrapping_add(1);
+            if self.dropped.is_multiple_of(PREFETCHED_CHANGES) {
+                let next = self.changes.iter().take(PREFETCHED_CHANGES);
+                prefetch(
+                    next.flat_map(|change| [&change.item].into_iter().chain(&change.replaced)),
+                );
+            }
             self.bytes -= oldest.bytes();
             self.complete_after = self.complete_after.max(oldest.revision.main);
         }

@@ -2,11 +2,13 @@
 //! key count and sizes, so that counting and summing a range takes O(log n).
 
 mod iter;
+mod prefetch;
 mod self_check;
 
 pub use iter::Iter;
 
 use super::entry::IndexEntry;
+use super::item;
 use super::leaf::{LEAF_ENTRIES, Leaf};
 use super::sum::KeyTotals;
 
@@ -94,23 +96,20 @@ impl KeyTree {
     }
 
     /// Passes the entries of one leaf to `change`, from `key` on, until it returns false. It must
-    /// not change keys, liveness or value lengths.
+    /// not change keys, liveness or value lengths. Returns the last entry that was passed.
     pub fn for_each_in_leaf(
         &mut self,
         key: &[u8],
         mut change: impl FnMut(&mut IndexEntry) -> bool,
-    ) {
+    ) -> Option<&IndexEntry> {
         let mut node = &mut self.root;
         loop {
             match node {
                 Node::Leaf(leaf) => {
-                    let from = leaf.find(key).unwrap_or_else(|at| at);
-                    for at in from..leaf.entries().len() {
-                        if !change(leaf.entry(at)) {
-                            return;
-                        }
-                    }
-                    return;
+                    let places = leaf.find(key).unwrap_or_else(|at| at)..leaf.entries().len();
+                    item::prefetch(leaf.entries()[places.clone()].iter().map(|entry| &entry.item));
+                    let last = places.clone().find(|at| !change(leaf.entry(*at)));
+                    return last.or(places.last()).map(|at| &leaf.entries()[at]);
                 }
                 Node::Inner(children) => {
                     let at = child_of(children, key);

@@ -15,6 +15,10 @@ use std::sync::atomic::Ordering;
 
 /// Keys deleted or compared per lock acquisition.
 const DELETE_KEYS: usize = 512;
+/// Keys prefetched together: about as many cache misses as a CPU can overlap.
+const PREFETCH_KEYS: usize = 32;
+/// With fewer keys, too few misses overlap to pay for the second search.
+const MIN_PREFETCH_KEYS: usize = 4;
 
 /// Batch limits of a compare over a range: the first for disk reads, the second for cached keys.
 /// The latter is small, because the first key may decide.
@@ -89,6 +93,13 @@ impl Store {
     }
 
     // ---- any thread
+
+    /// Makes the searches for these keys fast, if they follow soon (`tree/prefetch.rs`).
+    pub(crate) fn prefetch_keys(&self, keys: &[&[u8]]) {
+        for keys in keys.chunks(PREFETCH_KEYS).filter(|keys| keys.len() >= MIN_PREFETCH_KEYS) {
+            self.index.read().tree.prefetch(keys);
+        }
+    }
 
     /// Like [`WriteTxn::all`], but at a past revision.
     ///

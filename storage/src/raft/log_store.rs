@@ -11,7 +11,7 @@ use super::types::{
 };
 use super::{damaged, durable};
 use crate::apply::State;
-use crate::command::state;
+use crate::command::{first_key, state};
 use crate::engine::{Engine, LogEntry};
 use crate::error::StorageError;
 use crate::types::LogPosition;
@@ -166,13 +166,18 @@ impl LogStore {
         }
     }
 
-    /// Reads one chunk, and defers its commands unless it is the next to be applied.
+    /// Reads one chunk, and defers its commands unless it is the next to be applied. Of that one,
+    /// it prefetches the keys.
     fn read_to_apply(&self, first: u64, end: u64) -> Result<Vec<Entry>, StorageError> {
         let mut entries = self.read_remaining(first, end, true)?;
         if first > self.state.applied().map_or(0, |applied| applied.index + 1) {
             for command in entries.iter_mut().filter_map(|entry| entry.payload.command.as_mut()) {
                 *command = Command::deferred();
             }
+        } else if entries.len() > 1 {
+            let commands = entries.iter().filter_map(|entry| entry.payload.command.as_ref());
+            let keys: Vec<&[u8]> = commands.filter_map(|it| first_key(it.bytes())).collect();
+            self.state.store().prefetch_keys(&keys);
         }
         Ok(entries)
     }
