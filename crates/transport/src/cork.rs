@@ -16,7 +16,7 @@
 //! and four frames share a system call instead of taking two each.
 
 use std::cell::Cell;
-use std::io;
+use std::io::{self, IoSlice};
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
@@ -110,6 +110,28 @@ impl<I: AsyncWrite + Unpin> Cork<I> {
         Poll::Ready(Ok(()))
     }
 
+    /// Writes the buffer and then `piece`, if possible with one system call.
+    fn poll_write_through(
+        &mut self,
+        cx: &mut Context<'_>,
+        piece: &[u8],
+    ) -> Poll<io::Result<usize>> {
+        let buffered = &self.buffer[self.written..];
+        let mut of_piece = 0;
+        if !buffered.is_empty() {
+            let both = [IoSlice::new(buffered), IoSlice::new(piece)];
+            let written = ready!(Pin::new(&mut self.io).poll_write_vectored(cx, &both))?;
+            of_piece = written.saturating_sub(buffered.len());
+            self.written += written - of_piece;
+        }
+        // If part of `piece` is written, nothing is left to drain, so this does not wait.
+        ready!(self.poll_drain(cx))?;
+        if of_piece > 0 {
+            return Poll::Ready(Ok(of_piece));
+        }
+        Pin::new(&mut self.io).poll_write(cx, piece)
+    }
+
     /// Whether this flush should yield to the other tasks first.
     fn should_yield(&mut self) -> bool {
         if let Some(before) = self.len_at_yield {
@@ -181,8 +203,7 @@ impl<I: AsyncWrite + Unpin> AsyncWrite for Cork<I> {
         // A payload follows its buffered header. Any other large write is a batch of small frames.
         let is_payload = is_http2 && !self.buffer.is_empty();
         if is_large && !(is_payload && piece.len() <= MAX_DATA_BUFFER_BYTES / 2) {
-            ready!(self.poll_drain(cx))?;
-            return Pin::new(&mut self.io).poll_write(cx, piece);
+            return self.poll_write_through(cx, piece);
         }
         let has_borrowed = |cork: &Self| cork.buffer.capacity() >= MAX_DATA_BUFFER_BYTES;
         let limit =
@@ -325,6 +346,24 @@ mod tests {
             "without a flush"
         );
         cork.shutdown().await.expect("the far end lives");
+    }
+
+    #[tokio::test]
+    async fn a_write_that_stops_in_the_buffer_or_after_it_loses_nothing() {
+        let large: Vec<u8> = (0..2 * MAX_BUFFERED_WRITE_BYTES).map(|at| (at % 251) as u8).collect();
+        for socket_bytes in [1, 3, 4, 5, 1000, 1 << 20] {
+            let (near, mut far) = tokio::io::duplex(socket_bytes);
+            let mut cork = Cork::new(near);
+            let send = async {
+                for piece in [b"head", &large[..], b"next", &large[..], b"tail"] {
+                    cork.write_all(piece).await.expect("the far end lives");
+                }
+                cork.flush().await.expect("the far end lives");
+            };
+            let sent = [b"head", &large[..], b"next", &large[..], b"tail"].concat();
+            let ((), got) = tokio::join!(send, received(&mut far, sent.len()));
+            assert!(got == sent, "through a socket of {socket_bytes} bytes");
+        }
     }
 
     /// Writes a DATA frame as h2 does.
