@@ -34,8 +34,8 @@ const MAX_BATCH_PROPOSALS: usize = 256;
 const MAX_BATCH_BYTES: usize = 1 << 20;
 /// Delay between attempts to reach the same leader.
 const RETRY_DELAY: Duration = Duration::from_millis(50);
-/// A proposal of this size is worth a hand-over of its own, so its arrival ends a wait.
-const LARGE_PROPOSAL_BYTES: usize = 4 << 10;
+/// This much is worth a hand-over of its own, so it ends a wait.
+const MAX_HELD_BYTES: usize = 256 << 10;
 
 /// The member whose proposals these are.
 pub trait ProposalSource: Send + Sync + 'static {
@@ -93,9 +93,15 @@ struct Queue {
     queued: mpsc::Receiver<Queued>,
     /// A dequeued proposal that begins the next batch.
     next: Option<Queued>,
+    space: Arc<Semaphore>,
     holding: Arc<Holding>,
     pace: Pace,
     source: Arc<dyn ProposalSource>,
+}
+
+/// The size of the queued proposals, each rounded down to KiB.
+fn queued_bytes(space: &Semaphore) -> usize {
+    MAX_QUEUED_BYTES.saturating_sub(space.available_permits() << 10)
 }
 
 /// The batch number and the sequence of the latest proposals on one stream.
@@ -124,8 +130,9 @@ impl Queue {
         if self.next.is_none() {
             self.next = self.queued.recv().await;
         }
-        if self.next.as_ref().is_some_and(|next| next.proposal.len() < LARGE_PROPOSAL_BYTES)
-            && let Some(hold) = self.pace.hold(Instant::now())
+        if let Some(hold) = self.pace.hold(Instant::now())
+            && self.next.is_some()
+            && queued_bytes(&self.space) < MAX_HELD_BYTES
         {
             self.wait_for_more(hold).await;
         }
@@ -147,7 +154,7 @@ impl Queue {
         batch
     }
 
-    async fn wait_for_more(&self, hold: Hold) {
+    async fn wait_for_more(&mut self, hold: Hold) {
         let proposals = hold.proposals.min(MAX_BATCH_PROPOSALS);
         let mut ended = pin!(self.holding.ended.notified());
         self.holding.proposals.store(proposals, Relaxed);
@@ -156,7 +163,11 @@ impl Queue {
             let until = hold.until.min(Instant::now() + MAX_PAUSE);
             let is_ended = tokio::time::timeout_at(until, &mut ended).await.is_ok();
             let before = std::mem::replace(&mut queued, self.queued.len());
-            if is_ended || until == hold.until || queued == before {
+            if is_ended || queued >= proposals {
+                break;
+            }
+            if until == hold.until || queued == before {
+                self.pace.waited_in_vain();
                 break;
             }
         }
@@ -181,8 +192,9 @@ impl Forwarder {
         let (queue, queued) = mpsc::channel(MAX_QUEUED_PROPOSALS);
         let space = Arc::new(Semaphore::new(MAX_QUEUED_BYTES >> 10));
         let holding = Arc::<Holding>::default();
-        let forwarder = Self { queue, space, holding: holding.clone() };
-        (forwarder, Queue { queued, next: None, holding, pace: Pace::new(Instant::now()), source })
+        let forwarder = Self { queue, space: space.clone(), holding: holding.clone() };
+        let pace = Pace::new(Instant::now());
+        (forwarder, Queue { queued, next: None, space, holding, pace, source })
     }
 
     /// Queues a proposal; waits while the queue is full.
@@ -198,7 +210,7 @@ impl Forwarder {
         self.queue.send(Queued { proposal, _reserved: reserved }).await.map_err(|_| Closed)?;
         let wanted = self.holding.proposals.load(Relaxed);
         let queued = MAX_QUEUED_PROPOSALS - self.queue.capacity();
-        if wanted > 0 && (queued >= wanted || bytes >= LARGE_PROPOSAL_BYTES) {
+        if wanted > 0 && (queued >= wanted || queued_bytes(&self.space) >= MAX_HELD_BYTES) {
             self.flush();
         }
         Ok(())
@@ -401,8 +413,10 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_hold_ends_with_a_full_batch_a_large_proposal_or_a_pause() {
-        for (more, is_early) in [(&[10; 255][..], true), (&[5000], true), (&[10], false)] {
+    async fn a_hold_ends_with_a_full_batch_many_bytes_or_a_pause() {
+        for (more, is_early) in
+            [(&[10; 255][..], true), (&[90_000; 3], true), (&[90_000], false), (&[10], false)]
+        {
             let (forwarder, mut queue) = Forwarder::with_queue(Arc::new(Clients(400)));
             send(&forwarder, &[10; 100]).await;
             assert_eq!(queue.take().await.len(), 100);
@@ -415,6 +429,23 @@ mod tests {
             assert_eq!(began.elapsed().is_zero(), is_early, "{} more", more.len());
             assert!(began.elapsed() <= MAX_PAUSE * 2);
         }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_few_steady_clients_seldom_wait_after_a_small_burst() {
+        let (forwarder, mut queue) = Forwarder::with_queue(Arc::new(Clients(4)));
+        let mut waits = Vec::new();
+        for round in 0..200 {
+            if round == 100 {
+                queue.pace.record(60, 64, Instant::now());
+            }
+            let began = Instant::now();
+            send(&forwarder, &[10; 4]).await;
+            assert_eq!(queue.take().await.len(), 4);
+            waits.extend((!began.elapsed().is_zero()).then_some(round));
+            tokio::time::sleep(MAX_PAUSE / 5).await;
+        }
+        assert_eq!(waits, [100, 132, 164, 196]);
     }
 
     #[tokio::test(start_paused = true)]

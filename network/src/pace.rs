@@ -2,7 +2,7 @@
 //!
 //! Each hand-over wakes a chain of threads on every member, and ends in a sync. That costs as much
 //! as dozens of small puts. With few clients it cannot be helped, because each waits for its
-//! response. With hundreds, the others keep the cluster busy, so a proposal can wait a moment for
+//! response. With many, the others keep the cluster busy, so a proposal can wait a moment for
 //! others to join it. For example, 1,000 clients are served in batches of about 250, and not one
 //! connection's few requests at a time.
 //!
@@ -11,15 +11,22 @@
 //! - At least [`MIN_CLIENTS`] requests were in flight at once, within the last [`PEAK_PERIOD`].
 //! - The previous batch was not much smaller than that peak, so those clients are still writing.
 //! - That batch left less than [`MAX_DELAY`] ago. So a lone request never waits.
+//! - If they are fewer than [`MANY_CLIENTS`], they have written [`MIN_ROUNDS`] times each since the
+//!   last such gap, and since the last wait that was in vain. So a small burst on an idle member
+//!   does not wait, and few writes after a burst do.
 //!
 //! A batch also leaves when no proposal has joined it for [`MAX_PAUSE`]. So if all this is wrong,
-//! for example at the end of a burst, the last requests lose only a few milliseconds.
+//! for example when the load ends, the last requests lose only a few milliseconds.
 
 use std::time::Duration;
 use tokio::time::Instant;
 
 /// Fewer clients would run out of work while some of them wait.
-const MIN_CLIENTS: usize = 80;
+const MIN_CLIENTS: usize = 48;
+/// A burst of this many requests takes so long that a wait at its end matters little.
+const MANY_CLIENTS: usize = 80;
+/// Clients that have come back this often will probably come back again.
+const MIN_ROUNDS: usize = 2;
 /// A batch leaves once it has one in this many clients' requests. The others are then on their way
 /// through the cluster, or back to their clients.
 const BATCHES_IN_FLIGHT: usize = 3;
@@ -39,6 +46,8 @@ pub struct Pace {
     peak_at: Instant,
     last_batch: usize,
     last_batch_at: Instant,
+    /// The proposals that have left since the last gap of [`MAX_DELAY`] or [`Self::waited_in_vain`].
+    streak: usize,
 }
 
 /// A wait for more proposals.
@@ -53,7 +62,7 @@ pub struct Hold {
 impl Pace {
     /// The pace of a member that has had no load.
     pub fn new(now: Instant) -> Self {
-        Self { peak: 0, peak_at: now, last_batch: 0, last_batch_at: now }
+        Self { peak: 0, peak_at: now, last_batch: 0, last_batch_at: now, streak: 0 }
     }
 
     /// Records a hand-over of `batch` proposals, while `in_flight` requests wait for results.
@@ -64,14 +73,25 @@ impl Pace {
         }
         self.last_batch = batch;
         self.last_batch_at = now;
+        self.streak = self.streak.saturating_add(batch);
     }
 
-    /// How the next batch waits; `None` if it leaves at once.
-    pub fn hold(&self, now: Instant) -> Option<Hold> {
+    /// Records that a wait has ended before its proposals came.
+    pub fn waited_in_vain(&mut self) {
+        self.streak = 0;
+    }
+
+    /// How the batch waits whose first proposal has just arrived; `None` if it leaves at once.
+    pub fn hold(&mut self, now: Instant) -> Option<Hold> {
         let until = self.last_batch_at + MAX_DELAY;
-        let is_busy =
-            self.peak >= MIN_CLIENTS && self.last_batch * MAX_CLIENTS_PER_PROPOSAL >= self.peak;
-        (is_busy && now < until).then_some(Hold { until, proposals: self.peak / BATCHES_IN_FLIGHT })
+        if now >= until {
+            self.streak = 0;
+            return None;
+        }
+        let is_busy = self.peak >= MIN_CLIENTS
+            && self.last_batch * MAX_CLIENTS_PER_PROPOSAL >= self.peak
+            && (self.peak >= MANY_CLIENTS || self.streak >= MIN_ROUNDS * self.peak);
+        is_busy.then_some(Hold { until, proposals: self.peak / BATCHES_IN_FLIGHT })
     }
 }
 
@@ -102,6 +122,28 @@ mod tests {
         let mut pace = under_load(now);
         pace.record(1, 1, now);
         assert_eq!(pace.hold(now), None);
+    }
+
+    #[test]
+    fn a_few_dozen_clients_wait_only_once_they_have_come_back() {
+        let mut now = Instant::now();
+        let mut pace = Pace::new(now);
+        // Whether each of these batches of 16 has waited, after a gap.
+        let mut waits = |batches: usize| {
+            now += MAX_DELAY;
+            let batch = |_| {
+                let has_waited = pace.hold(now).is_some();
+                pace.record(16, 64, now);
+                now += MILLISECOND;
+                has_waited
+            };
+            (0..batches).map(batch).collect::<Vec<_>>()
+        };
+        for _burst in 0..10 {
+            assert_eq!(waits(4), [false; 4]);
+        }
+        assert_eq!(waits(20), [&[false; 8][..], &[true; 12]].concat());
+        assert_eq!(waits(4), [false; 4]);
     }
 
     proptest! {
