@@ -46,7 +46,7 @@ pub struct Pace {
     peak_at: Instant,
     last_batch: usize,
     last_batch_at: Instant,
-    /// The proposals that have left since the last gap of [`MAX_DELAY`] or [`Self::waited_in_vain`].
+    /// The proposals that have left since the last gap of [`MAX_DELAY`], or the last wait in vain.
     streak: usize,
 }
 
