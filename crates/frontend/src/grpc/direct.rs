@@ -28,8 +28,8 @@ use tonic::{Request, Response, Status};
 /// A gRPC message starts with a compression flag and its length.
 const PREFIX_BYTES: usize = 5;
 /// A larger request could take milliseconds, and so delay the other calls of its connection. Nearly
-/// all pods are smaller. No setting of `--max-request-bytes` makes tonic refuse this size.
-const REQUEST_BYTES_MAX: usize = 64 << 10;
+/// all pods are smaller.
+pub const REQUEST_BYTES_MAX: usize = 64 << 10;
 /// The largest response, as in etcd.
 pub const ENCODE_BYTES_MAX: usize = i32::MAX as usize;
 

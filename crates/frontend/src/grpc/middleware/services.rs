@@ -1,7 +1,7 @@
 //! Routes RPCs to services. KV and Lease are called directly; the others go through tonic's router,
 //! which allocates a string for each path.
 
-use crate::grpc::direct::ENCODE_BYTES_MAX;
+use crate::grpc::direct::{ENCODE_BYTES_MAX, REQUEST_BYTES_MAX};
 use crate::grpc::{Api, range};
 use bytes::Bytes;
 use futures::future::BoxFuture;
@@ -30,6 +30,10 @@ use tower::Service;
 
 /// Allowance for a message beyond `--max-request-bytes`, as in etcd.
 const GRPC_OVERHEAD_BYTES: usize = 512 << 10;
+const _: () = assert!(
+    REQUEST_BYTES_MAX <= GRPC_OVERHEAD_BYTES,
+    "a direct call skips tonic's size limit, so it must be below that limit at any setting"
+);
 
 /// A service's future for one RPC.
 pub type CallFuture = BoxFuture<'static, Result<Response<tonic::body::Body>, Infallible>>;
