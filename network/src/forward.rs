@@ -34,7 +34,7 @@ const MAX_BATCH_PROPOSALS: usize = 256;
 const MAX_BATCH_BYTES: usize = 1 << 20;
 /// Delay between attempts to reach the same leader.
 const RETRY_DELAY: Duration = Duration::from_millis(50);
-/// This much is worth a hand-over of its own, so it ends a wait.
+/// A wait for more proposals ends once this many bytes are queued, because they fill a batch well.
 const MAX_HELD_BYTES: usize = 256 << 10;
 
 /// The member whose proposals these are.

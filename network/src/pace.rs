@@ -11,9 +11,10 @@
 //! - At least [`MIN_CLIENTS`] requests were in flight at once, within the last [`PEAK_PERIOD`].
 //! - The previous batch was not much smaller than that peak, so those clients are still writing.
 //! - That batch left less than [`MAX_DELAY`] ago. So a lone request never waits.
-//! - If they are fewer than [`MANY_CLIENTS`], they have written [`MIN_ROUNDS`] times each since the
-//!   last such gap, and since the last wait that was in vain. So a small burst on an idle member
-//!   does not wait, and few writes after a burst do.
+//! - There are at least [`MANY_CLIENTS`], or they have written [`MIN_ROUNDS`] times each. That
+//!   count starts again after a gap of [`MAX_DELAY`], so a small burst on an idle member does not
+//!   wait. It also starts again after a wait that timed out, so the writes that follow such a burst
+//!   seldom wait.
 //!
 //! A batch also leaves when no proposal has joined it for [`MAX_PAUSE`]. So if all this is wrong,
 //! for example when the load ends, the last requests lose only a few milliseconds.

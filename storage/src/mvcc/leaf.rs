@@ -44,7 +44,9 @@ const HINTS_PER_LINE: usize = 8;
 /// A key's head from `at` on, followed by its fingerprint.
 fn hint(key: &[u8], at: usize) -> u64 {
     let end = head(key, key.len().saturating_sub(8));
-    head(key, at) & HEAD | (end ^ end >> 32).wrapping_mul(0x9E37_79B9_7F4A_7C15) >> 56
+    // Multiplicative hashing: the highest byte of the product depends on all eight bytes.
+    let fingerprint = (end ^ (end >> 32)).wrapping_mul(0x9E37_79B9_7F4A_7C15) >> 56;
+    (head(key, at) & HEAD) | fingerprint
 }
 
 /// Length of the common prefix of two keys.

@@ -166,8 +166,8 @@ impl LogStore {
         }
     }
 
-    /// Reads one chunk, and defers its commands unless it is the next to be applied. Of that one,
-    /// it prefetches the keys.
+    /// Reads one chunk. If it is the next to be applied, its keys are prefetched. Otherwise its
+    /// commands are deferred.
     fn read_to_apply(&self, first: u64, end: u64) -> Result<Vec<Entry>, StorageError> {
         let mut entries = self.read_remaining(first, end, true)?;
         if first > self.state.applied().map_or(0, |applied| applied.index + 1) {
