@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Runs etcd's own end-to-end tests on rusd: the suites `e2e` and `common` of the etcd that
-# tools/tests/go.mod pins, with the real etcdctl and etcdutl. docs/testing.md lists the expected
+# tools/pins/etcd-tests/go.mod pins, with the real etcdctl and etcdutl. docs/testing.md lists the expected
 # failures with reasons; the script exits with 0 if no other test fails.
 #
 # etcd-tests.sh [--server rusd|etcd] [--suite e2e|common] [--jobs N] [--out DIR] [PATTERN]
@@ -36,7 +36,7 @@ trap 'exit 130' INT TERM
 
 # The tests expect binaries, certificates and a sample configuration at their paths in etcd's
 # repository.
-module() { (cd tools/tests && go mod download -json "$1@${2:-$(go list -m -f '{{.Version}}' go.etcd.io/etcd/tests/v3)}" | sed -n 's/^\t"Dir": "\(.*\)",$/\1/p'); }
+module() { (cd tools/pins/etcd-tests && go mod download -json "$1@${2:-$(go list -m -f '{{.Version}}' go.etcd.io/etcd/tests/v3)}" | sed -n 's/^\t"Dir": "\(.*\)",$/\1/p'); }
 fixtures=$(module go.etcd.io/etcd/tests/v3)/fixtures example=$(module go.etcd.io/etcd/v3 v3.7.3)/etcd.conf.yml.sample
 [[ -d $fixtures && -f $example ]] || { echo "$0: the sources of etcd weren't downloaded" >&2; exit 1; }
 mkdir "$root/bin"

@@ -53,7 +53,7 @@ jobs:
           # Keeps Go's module and build caches.
           cache-dependency-path: |
             tools/go.sum
-            tools/benchmark/go.sum
+            tools/pins/etcd-benchmark/go.sum
             tools/bench/go.sum
 
       - name: Restore the Cargo cache

@@ -1,4 +1,4 @@
-module rusd/tools/tests
+module rusd/tools/pins/etcd-tests
 
 go 1.26.0
 

@@ -1,4 +1,4 @@
-module rusd/tools/former
+module rusd/tools/pins/former-etcd
 
 go 1.26
 

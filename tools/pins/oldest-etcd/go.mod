@@ -1,4 +1,4 @@
-module rusd/tools/oldest
+module rusd/tools/pins/oldest-etcd
 
 go 1.26.0
 

@@ -1,4 +1,4 @@
-module rusd/tools/alerts
+module rusd/tools/pins/promtool
 
 go 1.26.7
 

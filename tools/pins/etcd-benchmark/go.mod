@@ -1,4 +1,4 @@
-module rusd/tools/benchmark
+module rusd/tools/pins/etcd-benchmark
 
 go 1.26
 
