@@ -34,9 +34,11 @@ pub fn innermost(error: &(dyn Error + 'static)) -> String {
     while let Some(source) = root.source() {
         root = source;
     }
+    // Some wrappers show their error without naming it as their source, so only its text is left.
     let text = root.to_string();
-    match text.split_once(" (os error") {
-        Some((message, _)) => message.to_lowercase(),
+    let code = text.strip_suffix(')').and_then(|text| text.rsplit_once(" (os error "));
+    match code.and_then(|(_, code)| code.parse().ok()).map(std::io::Error::from_raw_os_error) {
+        Some(error) => text.replace(&error.to_string(), &rusd_sys::os_error_text(&error)),
         None => text,
     }
 }

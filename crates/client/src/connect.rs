@@ -213,13 +213,14 @@ fn has_port(host: &str) -> bool {
 
 fn failed_step(error: &io::Error, authority: &str, with_tls: bool) -> ConnectError {
     let text = error.to_string();
-    let text = text.split(" (os error").next().unwrap_or_default();
     let is_before_tls = !with_tls
         || matches!(DialError::of(error), Some(DialError::Proxy(_) | DialError::Lookup { .. }));
     match error.raw_os_error() {
-        Some(_) => ConnectError::Socket { address: authority.into(), text: text.to_lowercase() },
+        Some(_) => {
+            ConnectError::Socket { address: authority.into(), text: rusd_sys::os_error_text(error) }
+        }
         None if is_before_tls => ConnectError::Address(format!("dial tcp {authority}: {text}")),
-        None => ConnectError::Handshake(text.into()),
+        None => ConnectError::Handshake(text),
     }
 }
 

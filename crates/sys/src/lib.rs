@@ -10,6 +10,7 @@
 //! Every call goes through libc, so that `crates/sim/preload` and the fault tests can replace it.
 //! Note that rustix calls the large-file names, such as `fallocate64`.
 
+mod error_text;
 pub mod heap;
 #[cfg(target_os = "linux")]
 mod linux;
@@ -24,6 +25,7 @@ mod tests;
 #[cfg(not(any(target_os = "linux", target_os = "macos")))]
 compile_error!("rusd runs on Linux and macOS only; see docs/platforms.md");
 
+pub use error_text::os_error_text;
 #[cfg(target_os = "linux")]
 use linux::Linux as Native;
 #[cfg(target_os = "macos")]

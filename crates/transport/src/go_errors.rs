@@ -8,13 +8,6 @@ use std::io;
 /// A trusted CA has signed the certificate, but it isn't on the allow list.
 pub(crate) const NOT_ALLOWED: &str = "client certificate authentication failed";
 
-/// Converts an OS error to Go's message: `No such file or directory (os error 2)` becomes `no such
-/// file or directory`.
-pub(crate) fn system(error: &io::Error) -> String {
-    let text = error.to_string();
-    text.split(" (os error").next().unwrap_or_default().to_lowercase()
-}
-
 /// Translates a rustls error to Go's message.
 pub(crate) fn of(error: &Error) -> String {
     match error {
@@ -51,7 +44,7 @@ pub(crate) fn of_io(error: &io::Error) -> String {
     match error.get_ref().and_then(|inner| inner.downcast_ref::<Error>()) {
         Some(tls) => of(tls),
         None if error.kind() == io::ErrorKind::UnexpectedEof => "EOF".into(),
-        None => system(error),
+        None => rusd_sys::os_error_text(error),
     }
 }
 
@@ -116,7 +109,6 @@ mod tests {
         ] {
             assert_eq!(of(&error), text);
         }
-        assert_eq!(system(&io::Error::from_raw_os_error(2)), "no such file or directory");
         assert_eq!(
             of_io(&io::Error::new(io::ErrorKind::InvalidData, Error::NoCertificatesPresented)),
             of(&Error::NoCertificatesPresented)

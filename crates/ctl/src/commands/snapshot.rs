@@ -48,11 +48,7 @@ pub async fn download(call: &mut Invocation, is_quiet: bool) -> Outcome<String> 
 }
 
 fn failed(what: &str, error: &io::Error) -> Exit {
-    let error = error.to_string();
-    Exit::Error(
-        INTERRUPTED,
-        format!("{what}: {}", error.split(" (os error").next().unwrap_or_default().to_lowercase()),
-    )
+    Exit::Error(INTERRUPTED, format!("{what}: {}", rusd_sys::os_error_text(error)))
 }
 
 /// Downloads to `part` and renames it to `path` once complete. Returns the snapshot's version.
@@ -82,8 +78,7 @@ async fn fetch(
     // Readable by the owner only.
     let opened = rusd_sys::private_file().truncate(true).open(part);
     let mut file = opened.map_err(|error| {
-        let error = error.to_string();
-        let why = error.split(" (os error").next().unwrap_or_default().to_lowercase();
+        let why = rusd_sys::os_error_text(&error);
         Exit::Error(INTERRUPTED, format!("could not open {shown}.part (open {shown}.part: {why})"))
     })?;
     log::info(logger, "created temporary db file", &[("path", format!("{shown}.part").into())]);

@@ -200,8 +200,7 @@ pub fn exec_error(name: &OsStr, outcome: std::io::Result<ExitStatus>) -> Option<
         Err(error) => {
             let name = quote(name.to_string_lossy().as_bytes());
             let is_missing = error.kind() == std::io::ErrorKind::NotFound && !name.contains('/');
-            let why =
-                error.to_string().split(" (os error").next().unwrap_or_default().to_lowercase();
+            let why = rusd_sys::os_error_text(&error);
             Some((
                 FAILED,
                 if is_missing {

@@ -329,8 +329,7 @@ fn must_exist(path: &Path) -> Outcome {
         // In rusd's member directory `snap` is a file, and this path stands for the member's data.
         Err(_) if path.ends_with("snap/db") && path.parent().is_some_and(Path::is_file) => Ok(()),
         Err(error) => {
-            let error = error.to_string();
-            let why = error.split(" (os error").next().unwrap_or_default().to_lowercase();
+            let why = rusd_sys::os_error_text(&error);
             fail(FAILED, format!("stat {}: {why}", path.display()))
         }
     }

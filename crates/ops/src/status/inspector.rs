@@ -242,8 +242,5 @@ fn now() -> f64 {
 /// Formats an OS error without its errno.
 fn without_errno(error: &io::Error) -> String {
     let text = error.to_string();
-    match text.split_once(" (os error") {
-        Some((text, _)) => text.to_lowercase(),
-        None => text,
-    }
+    if text.contains(" (os error ") { rusd_sys::os_error_text(error) } else { text }
 }

@@ -79,7 +79,7 @@ impl Settings {
 #[derive(Debug, thiserror::Error)]
 #[allow(missing_docs)]
 pub enum TlsError {
-    #[error("open {}: {}", path.display(), crate::go_errors::system(error))]
+    #[error("open {}: {}", path.display(), rusd_sys::os_error_text(error))]
     Open { path: PathBuf, error: io::Error },
     #[error("tls: {} ({})", found.missing(what), found.describe(what, path))]
     NoPem { what: &'static str, path: PathBuf, found: FileContent },
