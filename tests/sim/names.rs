@@ -3,7 +3,7 @@
 
 use crate::checks;
 use crate::cluster::{Cluster, host, name};
-use rusd_sim::protocol::{Command, Host, Link, MILLISECOND, Names, SECOND};
+use rusd_sim::protocol::{Command, Host, Link, NAME_SERVERS, Names};
 
 /// No process runs there, and all packets to it are dropped.
 const SILENT_HOST: Host = 200;
@@ -32,7 +32,7 @@ pub fn host_name(seat: usize) -> String {
 
 fn with_records(cluster: &Cluster, hosts: impl Fn(usize) -> Vec<Host>) -> Names {
     let records = (0..cluster.seats.len()).map(|seat| (host_name(seat), hosts(seat))).collect();
-    Names { records, delay: MILLISECOND, is_silent: false }
+    Names { records, silent_servers: 0 }
 }
 
 /// Sets the right records.
@@ -57,8 +57,8 @@ pub async fn episode(cluster: &Cluster) {
     cluster.execute(Command::Names(match fault {
         Swapped => with_records(cluster, |seat| vec![next(seat)]),
         Stale => with_records(cluster, |_| vec![gone]),
-        Silent => Names { delay: 10 * SECOND, is_silent: true, ..right },
-        Slow => Names { delay: 5 * SECOND, ..right },
+        Silent => Names { silent_servers: NAME_SERVERS.len(), ..right },
+        Slow => Names { silent_servers: 1, ..right },
         DroppingAddress => with_records(cluster, |seat| vec![SILENT_HOST, host(seat)]),
         ExtraAddress => with_records(cluster, |seat| vec![next(seat), host(seat)]),
     }));

@@ -7,7 +7,7 @@ use rusd_config::urls;
 use rusd_sys::processes::{self, Process};
 use socket2::{Domain, Protocol, Socket, Type};
 use std::io::{self, ErrorKind};
-use std::net::{SocketAddr, ToSocketAddrs};
+use std::net::SocketAddr;
 use std::os::unix::net::UnixStream;
 use url::Url;
 
@@ -81,9 +81,7 @@ fn display_url(url: &Url) -> String {
 /// Returns the address that a member would bind, preferring the first IPv4 address.
 fn address(url: &Url) -> Option<SocketAddr> {
     let host = url.host_str()?.trim_matches(['[', ']']);
-    let all: Vec<SocketAddr> =
-        (host, url.port_or_known_default()?).to_socket_addrs().ok()?.collect();
-    all.iter().find(|at| at.is_ipv4()).or(all.first()).copied()
+    rusd_transport::dns::address_blocking(host, url.port_or_known_default()?).ok()
 }
 
 fn try_port(at: SocketAddr, reuse_port: bool) -> io::Result<()> {

@@ -4,7 +4,6 @@ use super::errors::BootstrapError;
 use super::remote::RemoteCluster;
 use rusd_config::{Config, urls};
 use std::collections::BTreeSet;
-use std::net::ToSocketAddrs;
 
 /// The flags that describe a new cluster and this member in it.
 pub struct InitialClusterFlags<'a> {
@@ -156,12 +155,9 @@ fn resolved(list: &[String]) -> Option<BTreeSet<String>> {
     let mut all = BTreeSet::new();
     for text in list {
         let scheme = urls::parse(text).ok()?.url.scheme().to_owned();
-        all.extend(
-            urls::host_and_port(text)?
-                .to_socket_addrs()
-                .ok()?
-                .map(|address| format!("{scheme}://{address}")),
-        );
+        let (host, port) = urls::host_and_port(text)?;
+        let addresses = rusd_transport::dns::resolve_blocking(&host, port).ok()?;
+        all.extend(addresses.iter().map(|address| format!("{scheme}://{address}")));
     }
     Some(all)
 }

@@ -10,13 +10,14 @@
 //! Sampling is parent-based: a client's decision is honored, and other requests are sampled at the
 //! configured rate.
 
-use http::HeaderMap;
+use http::{HeaderMap, Uri};
+use hyper_util::rt::TokioIo;
 use opentelemetry::propagation::{Extractor, TextMapPropagator};
 use opentelemetry::trace::{
     Span as _, SpanBuilder, SpanKind, TraceContextExt, Tracer, TracerProvider,
 };
 use opentelemetry::{Context, KeyValue, Value};
-use opentelemetry_otlp::{ExporterBuildError, WithExportConfig};
+use opentelemetry_otlp::{ExporterBuildError, OTEL_EXPORTER_OTLP_TIMEOUT_DEFAULT, WithTonicConfig};
 use opentelemetry_sdk::Resource;
 use opentelemetry_sdk::error::OTelSdkResult;
 use opentelemetry_sdk::propagation::TraceContextPropagator;
@@ -28,14 +29,34 @@ use opentelemetry_sdk::trace::{
 use rusd_config::TracingConfig;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
+use tonic::transport::{Channel, Endpoint};
 
 /// The instrumentation scope of etcd's spans.
 const SCOPE: &str = "go.etcd.io/etcd";
+/// The standard variables for the timeout of an export, in milliseconds. The first one wins.
+const TIMEOUT_VARIABLES: [&str; 2] =
+    ["OTEL_EXPORTER_OTLP_TRACES_TIMEOUT", "OTEL_EXPORTER_OTLP_TIMEOUT"];
 /// How long shutdown waits to flush the last spans.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(2);
 /// Keys in attributes are truncated to this length. Two thousand spans may be queued for the
 /// collector, and a key may be as large as a request.
 const MAX_KEY_BYTES: usize = 1 << 10;
+
+/// A lazy channel to the collector. The exporter's own would resolve names with the C library.
+fn channel(address: &str) -> Result<Channel, ExporterBuildError> {
+    let endpoint = Endpoint::from_shared(format!("http://{address}")).map_err(|error| {
+        ExporterBuildError::InvalidConfiguration(format!("invalid endpoint '{address}': {error}"))
+    })?;
+    let millis = |name: &&str| std::env::var(name).ok()?.parse().ok();
+    let timeout = TIMEOUT_VARIABLES.iter().find_map(millis).map(Duration::from_millis);
+    let endpoint = endpoint.timeout(timeout.unwrap_or(OTEL_EXPORTER_OTLP_TIMEOUT_DEFAULT));
+    Ok(endpoint.connect_with_connector_lazy(tower::service_fn(|uri: Uri| async move {
+        let host = uri.host().unwrap_or_default().trim_matches(['[', ']']);
+        let stream = rusd_transport::connect_tcp(host, uri.port_u16().unwrap_or(80)).await?;
+        stream.set_nodelay(true)?;
+        Ok::<_, std::io::Error>(TokioIo::new(stream))
+    })))
+}
 
 /// Creates spans and exports them in the background.
 #[derive(Debug)]
@@ -53,7 +74,7 @@ impl Spans {
     pub fn new(config: &TracingConfig) -> Result<Self, ExporterBuildError> {
         let exporter = opentelemetry_otlp::SpanExporter::builder()
             .with_tonic()
-            .with_endpoint(format!("http://{}", config.address))
+            .with_channel(channel(&config.address)?)
             .build()?;
         let collector = LoggingExporter {
             exporter,

@@ -3,7 +3,9 @@
 use crate::network::Network;
 use crate::process::{PRELOAD_LINK, Process};
 use crate::protocol::{Command, Disk, Exit, Host, Input, Machine, NEVER, Nanos, Output, SECOND};
-use crate::protocol::{Names, SocketCall, SocketEvent, TOOL_HOST};
+use crate::protocol::{
+    NAME_SERVERS, Names, RESOLV_CONF, SocketCall, SocketEvent, TOOL_HOST, address,
+};
 use crate::trace::Trace;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
@@ -83,6 +85,11 @@ impl Coordinator<'_> {
         {
             std::os::unix::fs::symlink(file.canonicalize()?, directory.join(link))?;
         }
+        let servers = NAME_SERVERS.map(|host| format!("nameserver {}\n", address(host))).concat();
+        std::fs::write(
+            directory.join(RESOLV_CONF),
+            servers + "search cluster.test\noptions attempts:1\n",
+        )?;
         self.start(SCENARIO, SCENARIO_LINK, arguments, Machine::default())?;
         while self.processes.contains_key(&SCENARIO) {
             for (host, input) in self.network.take_deliveries() {

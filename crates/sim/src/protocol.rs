@@ -100,11 +100,14 @@ pub struct Link {
 pub struct Names {
     /// The hosts whose addresses each name has, in order.
     pub records: BTreeMap<String, Vec<Host>>,
-    /// How long a lookup takes.
-    pub delay: Nanos,
-    /// No name server responds, so a lookup fails after its delay.
-    pub is_silent: bool,
+    /// How many of the [`NAME_SERVERS`] do not respond, beginning with the first.
+    pub silent_servers: usize,
 }
+
+/// The hosts that every `/etc/resolv.conf` lists. No process runs there.
+pub const NAME_SERVERS: [Host; 2] = [251, 252];
+/// The file that processes see as `/etc/resolv.conf`, in the directory of the run.
+pub const RESOLV_CONF: &str = "resolv.conf";
 
 /// Permission for a process to run.
 #[derive(Debug, Serialize, Deserialize)]

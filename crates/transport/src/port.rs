@@ -12,7 +12,7 @@ use crate::tls::{Acceptor, Alpn};
 use socket2::{Domain, Protocol, SockRef, Socket as RawSocket, TcpKeepalive, Type};
 use std::fmt;
 use std::io;
-use std::net::{Ipv6Addr, SocketAddr, ToSocketAddrs};
+use std::net::{Ipv6Addr, SocketAddr};
 use std::os::fd::AsFd;
 use std::os::unix::fs::FileTypeExt;
 use std::path::{Path, PathBuf};
@@ -198,12 +198,7 @@ fn bind_address(address: SocketAddr, reuse_port: bool) -> io::Result<std::net::T
 /// taken, as in Go.
 fn address(url: &Url) -> io::Result<SocketAddr> {
     let host = url.host_str().unwrap_or_default().trim_matches(['[', ']']);
-    let port = url.port_or_known_default().unwrap_or(0);
-    let all: Vec<SocketAddr> = (host, port).to_socket_addrs()?.collect();
-    let chosen = all.iter().find(|address| address.is_ipv4()).or(all.first());
-    chosen
-        .copied()
-        .ok_or_else(|| io::Error::new(io::ErrorKind::AddrNotAvailable, "the host has no address"))
+    crate::dns::address_blocking(host, url.port_or_known_default().unwrap_or(0))
 }
 
 /// A port that is served. It closes with the last of its clones.

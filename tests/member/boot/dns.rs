@@ -1,5 +1,5 @@
 //! Mock DNS server. rusd and etcd read `/etc/resolv.conf`, so it listens on port 53 of its own
-//! loopback address, and processes started with [`Dns::prefix`] see a replacement file in a mount
+//! loopback address, and processes started with [`Dns::prefix`] see replacement files in a mount
 //! namespace. Requires root.
 
 use std::net::{Ipv4Addr, UdpSocket};
@@ -14,7 +14,14 @@ pub enum Record {
     Srv(u16, String),
     /// The server responds with SERVFAIL.
     ServFail,
+    /// The name exists, and has no records.
+    Empty,
+    /// The server responds with SERVFAIL, but only to queries for IPv6 addresses.
+    NoIpv6,
 }
+
+/// The files that decide how names resolve.
+const FILES: [&str; 3] = ["resolv.conf", "hosts", "nsswitch.conf"];
 
 pub struct Dns {
     directory: tempfile::TempDir,
@@ -34,12 +41,7 @@ impl Dns {
             address: socket.local_addr().expect("it is bound").to_string(),
         });
         let works = dns.as_ref().is_some_and(|dns| {
-            let server = dns.address.trim_end_matches(":53");
-            std::fs::write(
-                dns.directory.path().join("resolv.conf"),
-                format!("nameserver {server}\n"),
-            )
-            .expect("it writes");
+            dns.set_files([&dns.line(), "127.0.0.1 localhost", "hosts: files dns"]);
             dns.command("true".as_ref()).output().is_ok_and(|output| output.status.success())
         });
         if !works {
@@ -56,11 +58,24 @@ impl Dns {
         dns
     }
 
+    /// The line of `resolv.conf` that names this server.
+    pub fn line(&self) -> String {
+        format!("nameserver {}\n", self.address.trim_end_matches(":53"))
+    }
+
+    /// Sets the contents of `resolv.conf`, `hosts` and `nsswitch.conf`.
+    pub fn set_files(&self, contents: [&str; 3]) {
+        for (name, text) in FILES.iter().zip(contents) {
+            std::fs::write(self.directory.path().join(name), format!("{text}\n"))
+                .expect("it writes");
+        }
+    }
+
     /// The command prefix that makes a process use this server.
     pub fn prefix(&self) -> Vec<String> {
-        let file = self.directory.path().join("resolv.conf");
-        let script =
-            format!("mount --bind {} /etc/resolv.conf && exec \"$0\" \"$@\"", file.display());
+        let directory = self.directory.path().display();
+        let mounts = FILES.map(|name| format!("mount --bind {directory}/{name} /etc/{name} && "));
+        let script = mounts.concat() + "exec \"$0\" \"$@\"";
         ["unshare", "--mount", "sh", "-c", &script].map(str::to_owned).to_vec()
     }
 
@@ -107,6 +122,7 @@ fn answer(zone: &[(String, Record)], query: &[u8]) -> Vec<u8> {
     let code = match known[..] {
         [] => 3,
         [Record::ServFail, ..] => 2,
+        [Record::NoIpv6, ..] if kind == 28 => 2,
         _ => 0,
     };
     let mut answer = query[..at + 5].to_vec();

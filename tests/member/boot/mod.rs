@@ -10,6 +10,7 @@
 //! | `restarts` | idle watches and periodic compaction over a restart |
 //! | `logs` | log rotation, and a full log disk |
 //! | `log_messages` | log lines about members, floods, certificates and a full quota |
+//! | `names` | host names: the search list, several name servers, and glibc's modules |
 //! | `pings` | gRPC keepalive: idle clients and those that ping too often |
 //! | `stopping` | progress messages of a slow shutdown, and a second signal |
 //! | `traces` | RPC spans, sent to a mock collector |
@@ -19,6 +20,7 @@ mod dns;
 mod doctor;
 mod log_messages;
 mod logs;
+mod names;
 mod pings;
 mod proxies;
 mod registry;

@@ -47,6 +47,7 @@ pub mod writer;
 pub use skipped::skipped;
 
 use std::future::Future;
+use std::io::Read;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
@@ -62,11 +63,34 @@ pub fn root() -> &'static Path {
 
 /// The server under test: `RUSD_BIN`, or else the debug binary that cargo has built.
 pub fn rusd() -> PathBuf {
-    let path = |name| Some(root().join(std::env::var_os(name).filter(|path| !path.is_empty())?));
+    path_in("RUSD_BIN").unwrap_or_else(debug_rusd)
+}
+
+/// The server for tests that preload a library. A static binary ignores `LD_PRELOAD`, so the debug
+/// binary takes its place there.
+pub fn preloadable_rusd() -> PathBuf {
+    Some(rusd()).filter(|binary| !is_static(binary)).unwrap_or_else(debug_rusd)
+}
+
+/// Whether a program is linked statically, as the packaged binary is.
+pub fn is_static(program: &Path) -> bool {
+    // The name of the dynamic loader follows the headers.
+    let mut start = [0; 4096];
+    let file = std::fs::File::open(program);
+    file.and_then(|mut file| file.read_exact(&mut start)).is_ok()
+        && start.starts_with(b"\x7fELF")
+        && !start.windows(4).any(|bytes| bytes == b"/ld-")
+}
+
+fn debug_rusd() -> PathBuf {
     // Cargo names the binary only to the tests of its own package.
-    path("RUSD_BIN").or_else(|| path("CARGO_BIN_EXE_rusd")).unwrap_or_else(|| {
-        path("CARGO_TARGET_DIR").unwrap_or_else(|| root().join("target")).join("debug/rusd")
+    path_in("CARGO_BIN_EXE_rusd").unwrap_or_else(|| {
+        path_in("CARGO_TARGET_DIR").unwrap_or_else(|| root().join("target")).join("debug/rusd")
     })
+}
+
+fn path_in(variable: &str) -> Option<PathBuf> {
+    Some(root().join(std::env::var_os(variable).filter(|path| !path.is_empty())?))
 }
 
 /// The number in an environment variable, unless that is unset or empty. Panics on other text.

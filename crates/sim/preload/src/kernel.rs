@@ -7,7 +7,7 @@ use crate::sockets::Sockets;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use rusd_sim::control::channel;
-use rusd_sim::protocol::{Input, MILLISECOND, Message, Names, Nanos, Output, Turn};
+use rusd_sim::protocol::{Input, MILLISECOND, Message, Nanos, Output, Turn};
 use std::sync::atomic::{AtomicPtr, Ordering};
 
 /// How far a busy process may get ahead of the others before it must end its turn.
@@ -22,7 +22,6 @@ pub struct Kernel {
     pub clock: Clock,
     pub sockets: Sockets,
     pub files: Files,
-    pub names: Names,
     /// The source of `getrandom`.
     pub entropy: StdRng,
     horizon: Nanos,
@@ -54,7 +53,6 @@ pub fn boot() {
     let mut kernel = Box::new(Kernel {
         scheduler: Scheduler::new(entropy.random(), machine),
         clock: Clock { slow_ppm: machine.slow_ppm, ..Clock::default() },
-        names: Names::default(),
         sockets: Sockets::new(host, number),
         files: Files::new(entropy.random()),
         entropy,
@@ -144,7 +142,7 @@ impl Kernel {
                     self.scheduler.wake(Wait::Disk, usize::MAX);
                 }
                 Input::WallClock(error_secs) => self.clock.wall_error_secs = error_secs,
-                Input::Names(names) => self.names = names,
+                Input::Names(names) => self.sockets.names = names,
                 Input::Slept => {
                     self.clock.slept += absence;
                     self.scheduler.postpone(std::mem::take(&mut absence));

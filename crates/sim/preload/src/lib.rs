@@ -8,6 +8,7 @@
 //! | `scheduler`, `threads` | which thread runs next; how real threads pass the processor on |
 //! | `clock` | monotonic and wall clocks, with drift and jumps |
 //! | `sockets` | sockets, `epoll` and `eventfd` |
+//! | `name_server` | the responses to DNS queries |
 //! | `disk` | disk faults, and the writes that a power cut may lose |
 //!
 //! Threads are real, but all except one are parked. A thread loses the processor only inside these
@@ -29,6 +30,7 @@ mod clock;
 mod disk;
 mod exports;
 mod kernel;
+mod name_server;
 mod scheduler;
 mod sockets;
 mod threads;

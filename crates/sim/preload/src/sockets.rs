@@ -1,9 +1,9 @@
 //! Non-blocking TCP sockets, and the edge-triggered `epoll` and `eventfd` that tokio needs. Each
 //! has a real descriptor that only reserves its number. The coordinator carries the data.
 
-use crate::SysResult;
+use crate::{SysResult, name_server};
 use libc::{EAGAIN, EPOLLERR, EPOLLHUP, EPOLLIN, EPOLLOUT, EPOLLRDHUP};
-use rusd_sim::protocol::{Host, Nanos, Output, SocketCall, SocketEvent, SocketId, address};
+use rusd_sim::protocol::{Host, Names, Nanos, Output, SocketCall, SocketEvent, SocketId, address};
 use std::collections::{BTreeMap, VecDeque};
 use std::ffi::c_int;
 use std::io::Read;
@@ -24,6 +24,8 @@ enum Descriptor {
     Unconnected(u16),
     Listener(u16),
     Stream(SocketId),
+    /// A UDP socket, and the name server that it is connected to.
+    Datagram(Option<SocketAddrV4>),
 }
 
 struct Stream {
@@ -59,6 +61,9 @@ pub struct Sockets {
     next_id: SocketId,
     descriptors: BTreeMap<c_int, Descriptor>,
     streams: BTreeMap<SocketId, Stream>,
+    pub names: Names,
+    /// The response that each UDP socket has received.
+    datagrams: BTreeMap<c_int, Vec<u8>>,
     /// The descriptor and the accept queue of each listening port.
     listeners: BTreeMap<u16, (c_int, VecDeque<SocketId>)>,
     /// The `epoll` instance and the token of each registered descriptor.
@@ -77,6 +82,8 @@ impl Sockets {
             next_id: u64::from(process_number) << 32,
             descriptors: BTreeMap::new(),
             streams: BTreeMap::new(),
+            names: Names::default(),
+            datagrams: BTreeMap::new(),
             listeners: BTreeMap::new(),
             registrations: BTreeMap::new(),
             pending: Vec::new(),
@@ -100,6 +107,10 @@ impl Sockets {
         self.open(Descriptor::Unconnected(0))
     }
 
+    pub fn open_datagram(&mut self) -> SysResult {
+        self.open(Descriptor::Datagram(None))
+    }
+
     pub fn open_eventfd(&mut self) -> SysResult {
         self.open(Descriptor::EventFd)
     }
@@ -121,6 +132,7 @@ impl Sockets {
 
     pub fn close(&mut self, fd: c_int) {
         self.unregister(fd);
+        self.datagrams.remove(&fd);
         match self.descriptors.remove(&fd) {
             Some(Descriptor::Stream(id)) => self.close_stream(id),
             Some(Descriptor::Listener(port)) => {
@@ -138,6 +150,9 @@ impl Sockets {
     }
 
     pub fn bind(&mut self, fd: c_int, port: u16) -> SysResult {
+        if let Some(Descriptor::Datagram(_)) = self.descriptors.get(&fd) {
+            return Ok(0);
+        }
         if self.listeners.contains_key(&port) {
             return Err(libc::EADDRINUSE);
         }
@@ -165,6 +180,10 @@ impl Sockets {
     }
 
     pub fn connect(&mut self, fd: c_int, to: SocketAddrV4) -> SysResult {
+        if let Some(Descriptor::Datagram(server)) = self.descriptors.get_mut(&fd) {
+            *server = Some(to);
+            return Ok(0);
+        }
         self.next_id += 2;
         let id = self.next_id;
         self.descriptors.insert(fd, Descriptor::Stream(id));
@@ -211,6 +230,10 @@ impl Sockets {
     }
 
     pub fn read(&mut self, fd: c_int, buffer: &mut [u8]) -> SysResult {
+        if let Some(Descriptor::Datagram(_)) = self.descriptors.get(&fd) {
+            let datagram = self.datagrams.remove(&fd).ok_or(EAGAIN)?;
+            return datagram.as_slice().read(buffer).map_err(|_| libc::EINVAL);
+        }
         let (_, stream) = self.stream(fd)?;
         if stream.received.is_empty() {
             return if stream.has_eof { Ok(0) } else { Err(stream.error.unwrap_or(EAGAIN)) };
@@ -228,6 +251,12 @@ impl Sockets {
 
     pub fn write(&mut self, fd: c_int, bytes: &[u8]) -> SysResult {
         if let Some(Descriptor::EventFd) = self.descriptors.get(&fd) {
+            self.notify(fd);
+            return Ok(bytes.len());
+        }
+        if let Some(&Descriptor::Datagram(server)) = self.descriptors.get(&fd) {
+            let response = name_server::respond(&self.names, server.ok_or(libc::ENOTCONN)?, bytes);
+            self.datagrams.extend(response.map(|response| (fd, response)));
             self.notify(fd);
             return Ok(bytes.len());
         }
@@ -309,6 +338,8 @@ impl Sockets {
         match self.descriptors.get(&fd) {
             Some(Descriptor::Stream(id)) => self.streams[id].readiness(),
             Some(Descriptor::Listener(port)) if self.listeners[port].1.is_empty() => 0,
+            Some(Descriptor::Datagram(_)) if self.datagrams.contains_key(&fd) => EPOLLIN | EPOLLOUT,
+            Some(Descriptor::Datagram(_)) => EPOLLOUT,
             _ => EPOLLIN,
         }
     }

@@ -1,7 +1,8 @@
 //! Resolver configuration from `/etc/resolv.conf`, with the limits of Go's resolver.
 
+use super::{read_settings, system};
 use resolv_conf::ScopedIp;
-use std::net::{IpAddr, SocketAddr};
+use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::time::Duration;
 
 const PATH: &str = "/etc/resolv.conf";
@@ -24,6 +25,10 @@ pub struct ResolvConf {
     pub attempts: usize,
     /// `use-vc`: never use UDP.
     pub only_tcp: bool,
+    /// `rotate`: a query may begin with any server.
+    pub rotate: bool,
+    /// `single-request`: ask for IPv6 addresses only after the answer for IPv4.
+    pub single_request: bool,
 }
 
 impl Default for ResolvConf {
@@ -34,26 +39,38 @@ impl Default for ResolvConf {
 
 impl ResolvConf {
     /// Reads the file. Missing or invalid settings keep their defaults.
-    pub async fn load() -> Self {
-        Self::parse(&tokio::fs::read_to_string(PATH).await.unwrap_or_default())
+    pub fn load() -> Self {
+        let mut settings = Self::parse(&read_settings(PATH));
+        if settings.search.is_empty() {
+            // The host `a.example.com` then searches `example.com`.
+            let host = dns_lookup::get_hostname().unwrap_or_default();
+            settings.search.extend(host.split_once('.').map(|(_, domain)| domain.to_owned()));
+        }
+        settings
     }
 
     fn parse(contents: &str) -> Self {
-        let (mut config, _ignored) = resolv_conf::Config::parse_with_errors(contents.as_bytes());
-        // A link-local server is unreachable without its zone.
-        config.nameservers.retain(|server| !matches!(server, ScopedIp::V6(_, Some(_))));
-        let servers = config.get_nameservers_or_local().into_iter().take(SERVERS_MAX);
+        let (config, _ignored) = resolv_conf::Config::parse_with_errors(contents.as_bytes());
+        let address = |server: &ScopedIp| system::parse_address(&server.to_string());
+        let mut servers: Vec<SocketAddr> =
+            config.nameservers.iter().filter_map(address).take(SERVERS_MAX).collect();
+        if servers.is_empty() {
+            servers = vec![(Ipv4Addr::LOCALHOST, 0).into(), (Ipv6Addr::LOCALHOST, 0).into()];
+        }
+        servers.iter_mut().for_each(|server| server.set_port(PORT));
         // Go also accepts the BSDs' names for `use-vc`.
         let options = contents.lines().filter_map(|line| line.strip_prefix("options"));
         let has_tcp_alias =
             options.flat_map(str::split_whitespace).any(|option| matches!(option, "usevc" | "tcp"));
         Self {
-            servers: servers.map(|address| (IpAddr::from(address), PORT).into()).collect(),
+            servers,
             search: config.get_last_search_or_domain().cloned().collect(),
             dots: (config.ndots as usize).min(DOTS_MAX),
             timeout: Duration::from_secs(config.timeout.clamp(1, 30).into()),
             attempts: config.attempts.clamp(1, 5) as usize,
             only_tcp: config.use_vc || has_tcp_alias,
+            rotate: config.rotate,
+            single_request: config.single_request || config.single_request_reopen,
         }
     }
 
@@ -77,7 +94,6 @@ impl ResolvConf {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use std::net::Ipv6Addr;
 
     #[test]
     fn the_file_is_read_as_by_other_resolvers() {
@@ -90,7 +106,9 @@ mod tests {
             (defaults.dots, defaults.timeout, defaults.attempts),
             (1, Duration::from_secs(5), 2)
         );
-        assert_eq!(ResolvConf::parse("nameserver fe80::1%eth0\n"), defaults);
+        assert_eq!(ResolvConf::parse("nameserver fe80::1%missing\n"), defaults);
+        let link_local = ResolvConf::parse("nameserver fe80::1%1\n").servers;
+        assert_eq!(format!("{link_local:?}"), "[[fe80::1%1]:53]");
         assert!(
             ResolvConf::parse("options tcp\n").only_tcp
                 && ResolvConf::parse("options usevc\n").only_tcp
@@ -108,6 +126,7 @@ mod tests {
             (settings.dots, settings.timeout, settings.attempts, settings.only_tcp),
             (5, Duration::from_secs(2), 1, true)
         );
+        assert!(settings.rotate && !settings.single_request);
         let local = "_x._tcp.etcd.default.svc.cluster.local.";
         assert_eq!(settings.complete("_x._tcp.etcd")[0], local);
         assert_eq!(settings.complete("_x._tcp.etcd")[2], "_x._tcp.etcd.");

@@ -1,9 +1,10 @@
-//! DNS queries for SRV and PTR records, and validation of their responses (RFC 1035 and 2782).
+//! DNS queries, and validation of their responses (RFC 1035 and 2782).
 //! `simple-dns` handles the wire format.
 
 use super::Server;
 use simple_dns::rdata::RData;
 use simple_dns::{CLASS, Name, Packet, PacketFlag, Question, RCODE, TYPE, header_buffer};
+use std::net::IpAddr;
 
 const HEADER_BYTES: usize = 12;
 /// Without the trailing dot.
@@ -11,13 +12,35 @@ const MAX_NAME_BYTES: usize = 253;
 const MAX_LABEL_BYTES: usize = 63;
 
 /// An encoded query with one question.
-pub struct Query(Vec<u8>);
+pub struct Query {
+    bytes: Vec<u8>,
+    kind: TYPE,
+}
+
+/// A record of a kind that this crate asks for.
+#[derive(Debug, PartialEq, Eq)]
+pub enum Record {
+    /// An A or AAAA record.
+    Address(IpAddr),
+    /// An SRV record, or a PTR record as a server without a port.
+    Server(Server),
+}
+
+impl Record {
+    pub fn address(self) -> Option<IpAddr> {
+        if let Self::Address(address) = self { Some(address) } else { None }
+    }
+
+    pub fn server(self) -> Option<Server> {
+        if let Self::Server(server) = self { Some(server) } else { None }
+    }
+}
 
 /// The outcome of a query.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Reply {
-    /// The records. A PTR record is a server without a port.
-    Servers(Vec<Server>),
+    /// At least one record of the kind that was asked for.
+    Records(Vec<Record>),
     /// The name does not exist, or has no records of this type.
     NoSuchHost,
     /// The response does not fit into a datagram.
@@ -44,19 +67,19 @@ impl Query {
             CLASS::IN.into(),
             false,
         ));
-        packet.build_bytes_vec().ok().map(Self)
+        packet.build_bytes_vec().ok().map(|bytes| Self { bytes, kind })
     }
 
     /// The message to send.
     pub fn bytes(&self) -> &[u8] {
-        &self.0
+        &self.bytes
     }
 
     /// Interprets a response; `None` if it belongs to another query.
     pub fn reply(&self, response: &[u8]) -> Option<Reply> {
         let has = |flag| header_buffer::has_flags(response, flag).is_ok_and(|is_set| is_set);
         if response.len() < HEADER_BYTES
-            || response[..2] != self.0[..2]
+            || response[..2] != self.bytes[..2]
             || !has(PacketFlag::RESPONSE)
         {
             return None;
@@ -65,11 +88,16 @@ impl Query {
         let questions = header_buffer::questions(response).ok()?;
         if questions != 0
             && !response
-                .get(HEADER_BYTES..self.0.len())?
-                .eq_ignore_ascii_case(&self.0[HEADER_BYTES..])
+                .get(HEADER_BYTES..self.bytes.len())?
+                .eq_ignore_ascii_case(&self.bytes[HEADER_BYTES..])
         {
             return None;
         }
+        // A server without authority or recursion cannot know that the name has no records.
+        let is_referral = header_buffer::answers(response).ok()? == 0
+            && header_buffer::additional_records(response).ok()? == 0
+            && !has(PacketFlag::AUTHORITATIVE_ANSWER)
+            && !has(PacketFlag::RECURSION_AVAILABLE);
         // Zero the counts of the authority and additional sections: a bad record there is harmless.
         let mut answers_only = response.to_vec();
         answers_only[8..HEADER_BYTES].fill(0);
@@ -77,19 +105,23 @@ impl Query {
             RCODE::NameError => Reply::NoSuchHost,
             RCODE::NoError if questions != 1 => Reply::Misbehaving,
             RCODE::NoError if has(PacketFlag::TRUNCATION) => Reply::Truncated,
+            RCODE::NoError if is_referral => Reply::Misbehaving,
             RCODE::NoError => Packet::parse(&answers_only).map_or(Reply::Misbehaving, |packet| {
-                let servers: Vec<Server> =
-                    packet.answers.iter().filter_map(|record| server(&record.rdata)).collect();
-                if servers.is_empty() { Reply::NoSuchHost } else { Reply::Servers(servers) }
+                // Aliases are skipped, because a response also has the records of their targets.
+                let data = packet.answers.iter().map(|answer| &answer.rdata);
+                let wanted = data.filter(|data| data.type_code() == self.kind);
+                let records: Vec<Record> = wanted.filter_map(record).collect();
+                if records.is_empty() { Reply::NoSuchHost } else { Reply::Records(records) }
             }),
             _ => Reply::Misbehaving,
         })
     }
 }
 
-/// Converts an SRV or PTR record. Others, such as aliases, are skipped.
-fn server(record: &RData<'_>) -> Option<Server> {
-    let (target, port, priority, weight) = match record {
+fn record(data: &RData<'_>) -> Option<Record> {
+    let (target, port, priority, weight) = match data {
+        RData::A(a) => return Some(Record::Address(IpAddr::V4(a.address.into()))),
+        RData::AAAA(aaaa) => return Some(Record::Address(IpAddr::V6(aaaa.address.into()))),
         RData::SRV(srv) => (&srv.target, srv.port, srv.priority, srv.weight),
         RData::PTR(ptr) => (&ptr.0, 0, 0, 0),
         _ => return None,
@@ -102,7 +134,7 @@ fn server(record: &RData<'_>) -> Option<Server> {
     // The root as target means "no such service". The host goes into URLs, so it is validated.
     let is_valid = !host.is_empty()
         && host.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte));
-    is_valid.then_some(Server { host, port, priority, weight })
+    is_valid.then_some(Record::Server(Server { host, port, priority, weight }))
 }
 
 #[cfg(test)]
@@ -129,7 +161,7 @@ mod tests {
             b"\0\x07\x01\0\0\x01\0\0\0\0\0\0\x02_x\x04_tcp\x04test\0\0\x21\0\x01"
         );
         let expected = Server { host: "a.test.".into(), port: 2380, priority: 1, weight: 2 };
-        let expected = Some(Reply::Servers(vec![expected]));
+        let expected = Some(Reply::Records(vec![Record::Server(expected)]));
         assert_eq!(query.reply(&response(&query)), expected);
         let mut bad_additional = [response(&query), vec![0xff]].concat();
         bad_additional[11] = 1;
@@ -172,8 +204,8 @@ mod tests {
     fn fuzz_dns_responses() {
         let query = Query::new(7, "_x._tcp.test", TYPE::SRV).expect("a name");
         rusd_testkit::mutate::fuzz(&[response(&query)], 20_000, |input| {
-            let Some(Reply::Servers(servers)) = query.reply(input) else { return false };
-            for Server { host, .. } in servers {
+            let Some(Reply::Records(records)) = query.reply(input) else { return false };
+            for Server { host, .. } in records.into_iter().filter_map(Record::server) {
                 assert!(host.len() <= MAX_NAME_BYTES + 1 && !host.contains(['/', ':', '@', ',']));
             }
             true

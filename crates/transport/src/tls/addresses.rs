@@ -50,8 +50,8 @@ async fn has_name(from: IpAddr, hosts: &[String]) -> bool {
         .boxed()
     };
     let system_name_matches = async {
-        let name = tokio::task::spawn_blocking(move || dns_lookup::lookup_addr(&from)).await;
-        matches!(name, Ok(Ok(name)) if matches_name(hosts, name.trim_end_matches('.')))
+        let name = tokio::task::spawn_blocking(move || dns::system_name(from)).await;
+        matches!(name, Ok(Some(name)) if matches_name(hosts, name.trim_end_matches('.')))
     };
     let ptr_name_matches =
         async { dns::names(from).await.iter().any(|name| matches_name(hosts, name)) };

@@ -6,8 +6,8 @@ use crate::disk::{BLOCK_BYTES, CAPACITY_BYTES};
 use crate::scheduler::Wait;
 use crate::{SysResult, kernel, threads};
 use libc::iovec;
-use rusd_sim::protocol::NEVER;
-use std::ffi::{CStr, c_char, c_int, c_uint};
+use rusd_sim::protocol::{NEVER, RESOLV_CONF};
+use std::ffi::{CStr, CString, c_char, c_int, c_uint};
 use std::slice;
 
 fn is_simulated_socket(fd: c_int) -> bool {
@@ -18,7 +18,11 @@ fn is_simulated_socket(fd: c_int) -> bool {
 unsafe extern "C" fn open64(path: *const c_char, flags: c_int, mode: c_uint) -> c_int {
     let name = unsafe { CStr::from_ptr(path) }.to_bytes();
     // These describe the real machine, which must not influence a run.
-    let is_hidden = name.starts_with(b"/proc/") || name.starts_with(b"/sys/");
+    let is_hidden = [&b"/proc/"[..], b"/sys/", b"/etc/"].iter().any(|top| name.starts_with(top));
+    if name == b"/etc/resolv.conf" {
+        let own = CString::new(format!("../{RESOLV_CONF}")).expect("it has no zero");
+        return unsafe { open64(own.as_ptr(), flags, mode) };
+    }
     let directory = WORKING_DIRECTORY.to_bytes();
     let is_own = name.starts_with(directory) || directory.starts_with(name);
     if is_hidden && !is_own && kernel::try_with(|_| ()).is_some() {

@@ -1,11 +1,14 @@
-//! The system resolver. It answers from the records that the scenario has set.
+//! The system resolver, which earlier releases use. It knows what the name servers know.
 
 use super::net::write_address;
 use crate::{kernel, threads};
 use libc::{addrinfo, sockaddr_in};
-use rusd_sim::protocol::address;
+use rusd_sim::protocol::{NAME_SERVERS, Nanos, SECOND, address};
 use std::ffi::{CStr, c_char, c_int};
 use std::net::{Ipv4Addr, SocketAddrV4};
+
+/// How long a silent name server is waited for.
+const QUERY_TIMEOUT: Nanos = 5 * SECOND;
 
 /// Blocks for as long as the name servers take. The error is that of `getaddrinfo`.
 fn resolve(name: &str) -> Result<Vec<Ipv4Addr>, c_int> {
@@ -13,9 +16,9 @@ fn resolve(name: &str) -> Result<Vec<Ipv4Addr>, c_int> {
         return Ok(vec![literal]);
     }
     // The answer is as old as the question, so a slow one may be stale when it arrives.
-    let names = kernel::with(|kernel| kernel.names.clone());
-    threads::sleep(names.delay);
-    if names.is_silent {
+    let names = kernel::with(|kernel| kernel.sockets.names.clone());
+    threads::sleep(QUERY_TIMEOUT * names.silent_servers as Nanos);
+    if names.silent_servers == NAME_SERVERS.len() {
         return Err(libc::EAI_AGAIN);
     }
     let hosts = names.records.get(name).ok_or(libc::EAI_NONAME)?;

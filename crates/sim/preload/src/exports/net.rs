@@ -1,4 +1,5 @@
-//! Sockets and `epoll`. Only TCP over IPv4 exists, so nothing can reach a real network.
+//! Sockets and `epoll`. Only IPv4 exists, with TCP and queries to name servers, so nothing
+//! can reach a real network.
 
 use super::to_int;
 use crate::scheduler::Wait;
@@ -45,6 +46,7 @@ extern "C" fn socket(domain: c_int, kind: c_int, _: c_int) -> c_int {
     let kind = kind & !(libc::SOCK_CLOEXEC | libc::SOCK_NONBLOCK);
     to_int(match (domain, kind) {
         (libc::AF_INET, libc::SOCK_STREAM) => sockets(Sockets::open_socket),
+        (libc::AF_INET, libc::SOCK_DGRAM) => sockets(Sockets::open_datagram),
         _ => Err(libc::EAFNOSUPPORT),
     })
 }

@@ -1,0 +1,226 @@
+//! Queries to the name servers: each name of the search list in turn, and for each name each
+//! server in turn.
+
+use super::config::ResolvConf;
+use super::message::{Query, Record, Reply};
+use super::{Failure, LookupError};
+use futures::future::join_all;
+use simple_dns::TYPE;
+use std::io;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::{TcpStream, UdpSocket};
+
+type Outcome = Result<Vec<Record>, (SocketAddr, Failure)>;
+
+/// Returns the records of the first name in the search list that has any of these kinds.
+///
+/// No failure ends the search. A search domain may be out of service, and some servers fail all
+/// queries for IPv6 addresses.
+pub async fn search(
+    settings: &ResolvConf,
+    name: &str,
+    kinds: &[TYPE],
+) -> Result<Vec<Record>, LookupError> {
+    let mut error = LookupError::new(name, Failure::NoSuchHost);
+    for complete in settings.complete(name) {
+        let mut found = Vec::new();
+        // The user typed the name itself, so its failure says more than that of a search domain.
+        let mut is_telling = error.server.is_none() || complete.strip_suffix('.') == Some(name);
+        for outcome in query_kinds(settings, &complete, kinds).await {
+            match outcome {
+                Ok(records) => found.extend(records),
+                Err((server, failure)) if std::mem::take(&mut is_telling) => {
+                    (error.server, error.failure) = (Some(server), failure);
+                }
+                Err(_) => {}
+            }
+        }
+        if !found.is_empty() {
+            return Ok(found);
+        }
+    }
+    Err(error)
+}
+
+async fn query_kinds(settings: &ResolvConf, name: &str, kinds: &[TYPE]) -> Vec<Outcome> {
+    let mut outcomes = Vec::new();
+    for together in kinds.chunks(if settings.single_request { 1 } else { kinds.len() }) {
+        let queries = together.iter().map(|kind| query_servers(settings, name, *kind));
+        outcomes.extend(join_all(queries).await);
+    }
+    outcomes
+}
+
+/// Queries the servers in turn. If one says that there is no such record, that is final.
+async fn query_servers(settings: &ResolvConf, name: &str, kind: TYPE) -> Outcome {
+    let count = settings.servers.len();
+    let first = if settings.rotate { rand::random_range(0..count) } else { 0 };
+    let mut last = (settings.servers[first], Failure::NoSuchHost);
+    for server in settings.servers.iter().cycle().skip(first).take(settings.attempts * count) {
+        let pending = query_server(*server, name, kind, settings.only_tcp);
+        match tokio::time::timeout(settings.timeout, pending).await.unwrap_or(Err(Failure::Timeout))
+        {
+            Ok(found) => return Ok(found),
+            Err(failure) => last = (*server, failure),
+        }
+        if last.1 == Failure::NoSuchHost {
+            break;
+        }
+    }
+    Err(last)
+}
+
+async fn query_server(
+    server: SocketAddr,
+    name: &str,
+    kind: TYPE,
+    only_tcp: bool,
+) -> Result<Vec<Record>, Failure> {
+    let query = Query::new(rand::random(), name, kind).ok_or(Failure::NoSuchHost)?;
+    let mut reply = if only_tcp { Reply::Truncated } else { over_udp(server, &query).await? };
+    if reply == Reply::Truncated {
+        reply = over_tcp(server, &query).await?;
+    }
+    match reply {
+        Reply::Records(found) => Ok(found),
+        Reply::NoSuchHost => Err(Failure::NoSuchHost),
+        Reply::Truncated | Reply::Misbehaving => Err(Failure::Misbehaving),
+    }
+}
+
+async fn over_udp(server: SocketAddr, query: &Query) -> io::Result<Reply> {
+    let any: IpAddr =
+        if server.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };
+    let socket = UdpSocket::bind((any, 0)).await?;
+    socket.connect(server).await?;
+    socket.send(query.bytes()).await?;
+    let mut response = [0; 4096];
+    loop {
+        let length = socket.recv(&mut response).await?;
+        // Datagrams can be spoofed, so anything that does not match the query is ignored.
+        if let Some(reply) = query.reply(&response[..length]) {
+            return Ok(reply);
+        }
+    }
+}
+
+async fn over_tcp(server: SocketAddr, query: &Query) -> io::Result<Reply> {
+    let mut stream = TcpStream::connect(server).await?;
+    let length = u16::try_from(query.bytes().len()).expect("a name has 255 bytes at most");
+    stream.write_all(&[&length.to_be_bytes(), query.bytes()].concat()).await?;
+    let mut response = vec![0; stream.read_u16().await?.into()];
+    stream.read_exact(&mut response).await?;
+    Ok(query.reply(&response).unwrap_or(Reply::Misbehaving))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::Server;
+    use super::*;
+    use std::time::Duration;
+
+    /// Answers over UDP and TCP on one port, as a DNS server does. `response` gets the query and
+    /// whether it came over TCP.
+    async fn dns(response: fn(&[u8], bool) -> Vec<u8>) -> SocketAddr {
+        let (udp, tcp) = loop {
+            let udp = UdpSocket::bind("127.0.0.1:0").await.expect("a free port");
+            if let Ok(tcp) = tokio::net::TcpListener::bind(udp.local_addr().expect("bound")).await {
+                break (udp, tcp);
+            }
+        };
+        let address = udp.local_addr().expect("bound");
+        tokio::spawn(async move {
+            let mut query = [0; 512];
+            while let Ok((length, from)) = udp.recv_from(&mut query).await {
+                let _ = udp.send_to(b"noise", from).await;
+                let _ = udp.send_to(&response(&query[..length], false), from).await;
+            }
+        });
+        tokio::spawn(async move {
+            while let Ok((mut stream, _)) = tcp.accept().await {
+                let mut query = vec![0; stream.read_u16().await.expect("a length").into()];
+                stream.read_exact(&mut query).await.expect("a query");
+                let response = response(&query, true);
+                let length = u16::try_from(response.len()).expect("short");
+                stream
+                    .write_all(&[&length.to_be_bytes(), &response[..]].concat())
+                    .await
+                    .expect("it is open");
+            }
+        });
+        address
+    }
+
+    fn settings(servers: &[SocketAddr]) -> ResolvConf {
+        ResolvConf {
+            servers: servers.to_vec(),
+            timeout: Duration::from_secs(5),
+            attempts: 1,
+            ..ResolvConf::default()
+        }
+    }
+
+    /// The query with these flags, and one record `0 0 2380 a.` if it is pending for.
+    fn response(query: &[u8], flags: [u8; 2], record: bool) -> Vec<u8> {
+        let mut response = query.to_vec();
+        response[2..4].copy_from_slice(&flags);
+        response[7] = record.into();
+        if record {
+            response
+                .extend([0xc0, 12, 0, 33, 0, 1, 0, 0, 0, 9, 0, 9, 0, 0, 0, 0, 9, 0x4c, 1, b'a', 0]);
+        }
+        response
+    }
+
+    async fn ask(servers: &[SocketAddr], name: &str, kind: TYPE) -> Result<Vec<Record>, String> {
+        search(&settings(servers), name, &[kind]).await.map_err(|error| error.to_string())
+    }
+
+    fn server(host: &str, port: u16) -> Record {
+        Record::Server(Server { host: host.into(), port, priority: 0, weight: 0 })
+    }
+
+    #[tokio::test]
+    async fn a_truncated_response_is_retried_over_tcp() {
+        let at =
+            dns(|query, tcp| response(query, [if tcp { 0x81 } else { 0x83 }, 0x80], tcp)).await;
+        assert_eq!(ask(&[at], "_x._tcp.rusd.test.", TYPE::SRV).await, Ok(vec![server("a.", 2380)]));
+    }
+
+    #[tokio::test]
+    async fn a_server_that_fails_is_followed_by_the_next_one_and_one_that_denies_a_name_is_not() {
+        let failing = dns(|query, _| response(query, [0x81, 0x82], false)).await;
+        let refusing = dns(|query, _| response(query, [0x81, 0x85], false)).await;
+        // It offers no recursion, and has no authority over the name.
+        let unrelated = dns(|query, _| response(query, [0x81, 0x00], false)).await;
+        let denies = dns(|query, _| response(query, [0x81, 0x83], false)).await;
+        let empty = dns(|query, _| response(query, [0x81, 0x80], false)).await;
+        let good = dns(|query, _| response(query, [0x81, 0x80], true)).await;
+        for first in [failing, refusing, unrelated] {
+            assert_eq!(ask(&[first, good], "a.", TYPE::SRV).await, Ok(vec![server("a.", 2380)]));
+        }
+        for (servers, by, failure) in [
+            ([denies, good], denies, "no such host"),
+            ([empty, good], empty, "no such host"),
+            ([failing, failing], failing, "server misbehaving"),
+        ] {
+            let expected = format!("lookup a. on {by}: {failure}");
+            assert_eq!(ask(&servers, "a.", TYPE::SRV).await, Err(expected));
+        }
+    }
+
+    #[tokio::test]
+    async fn an_address_can_have_many_names() {
+        let at = dns(|query, _| {
+            let mut response = response(query, [0x81, 0x80], false);
+            response[7] = 2;
+            for name in [b'a', b'b'] {
+                response.extend([0xc0, 12, 0, 12, 0, 1, 0, 0, 0, 9, 0, 3, 1, name, 0]);
+            }
+            response
+        });
+        let found = ask(&[at.await], "1.0.0.10.in-addr.arpa.", TYPE::PTR).await;
+        assert_eq!(found, Ok(vec![server("a.", 0), server("b.", 0)]));
+    }
+}
