@@ -367,7 +367,8 @@ async fn run_member(
 
 /// Tells the operator how new the data of a member is that leaves its cluster.
 fn report_kept_data(server: &Server) {
-    if server.state.applied().is_some() {
+    // After a kill, a young member may have acknowledged entries that it has not applied again.
+    if server.state.applied().is_some() || server.consensus.vote().get().is_some() {
         bootstrap::report_kept_data(&server.config, server.state.store().revision());
     }
 }

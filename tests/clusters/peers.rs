@@ -120,6 +120,34 @@ async fn forward_bytes(fake_peer: &FakePeer, term: u64, proposal: Bytes) -> Opti
     Some(answer.refusals[0].refusal())
 }
 
+/// A kill can leave a young member with a vote and entries, of which it has applied none.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_removed_member_that_has_only_voted_says_what_to_do_with_its_data() {
+    let mut cluster = Cluster::prepare(3, &QUICK);
+    for member in [1, VICTIM] {
+        cluster.kill(1);
+        cluster.start(member);
+        let is_waiting = || cluster.log(member).contains("waiting for a quorum").then_some(());
+        eventually("it is alone", || async { is_waiting() }).await;
+    }
+    let client =
+        RaftInternalClient::new(channel(&cluster.members[VICTIM].peer_url(), TEST_TIMEOUT));
+    let candidate = FakePeer { client, caller: identity(&cluster, 1) };
+    let vote = Vote { term: 1, voted_for: candidate.caller.member_id, committed: false };
+    let last = Some(position(0));
+    let request = VoteRequest { vote: Some(vote), last, leadership_transfer: false };
+    candidate.vote(request).await.expect("it votes");
+    cluster.kill(VICTIM);
+
+    cluster.start(1);
+    cluster.start(2);
+    cluster.wait_ready(1).await;
+    remove_with_retry(&cluster, 1, id_of(&cluster, 1, VICTIM).await).await;
+    cluster.start(VICTIM);
+    cluster.members[VICTIM].process().wait().await;
+    assert!(cluster.log(VICTIM).contains("move it aside"), "{}", cluster.log(VICTIM));
+}
+
 /// A leader appends no write meant for another term, whether it was deposed or re-elected. The
 /// entry would have no effect, and its proposer would wait in vain. A rejected write can be
 /// retried.
