@@ -28,15 +28,15 @@ pub mod boot;
 #[doc(hidden)]
 pub mod cli;
 
+mod compat;
 mod member;
-mod released;
 
 pub use member::{Client, Cluster, ClusterBuilder, Error, ErrorKind, Member, MemberBuilder};
 #[doc(inline)]
 pub use rusd_api as pb;
 
 #[doc(hidden)]
-pub use released::{
+pub use compat::{
     backup,
     config::{self, memory_limit, names},
     grpc, http, identity,
@@ -47,4 +47,4 @@ pub use released::{
 };
 #[cfg(feature = "cli")]
 #[doc(hidden)]
-pub use released::{doctor, proxy};
+pub use compat::{doctor, proxy};

@@ -11,7 +11,7 @@ const COMMENT_COLUMNS_MAX: usize = 100;
 
 const TESTS: [&str; 9] = [
     "tests",
-    "benches",
+    "tools/bench/micro",
     "crates/ctl/tests",
     "crates/ops/tests",
     "storage/tests",

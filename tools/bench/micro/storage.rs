@@ -3,7 +3,7 @@
 //!
 //! `log_and_apply_cpu` is the one with a budget. It measures the CPU time of all threads of this
 //! process, not the elapsed time, per batch of puts that are logged, synced and applied.
-//! `make bench-micro` prints the results with their targets.
+//! `make bench MODE=micro` prints the results with their targets.
 #![allow(missing_docs)]
 
 use rusd_testkit::values;
