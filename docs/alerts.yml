@@ -1,6 +1,6 @@
 # Prometheus alert rules. The first group has the names and thresholds of etcd's own rules and also works with etcd; the others
 # need rusd. The members' scrape job must have "etcd" in its name, and its targets the label "instance", which Prometheus adds.
-# docs/monitoring.md, "Alerts", has the remedy for each. `make alerts` tests them against real clusters.
+# docs/monitoring.md, "Alerts", has the remedy for each. `make check ONLY=alerts` tests them against real clusters.
 groups:
   - name: etcd
     rules:

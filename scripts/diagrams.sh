@@ -14,7 +14,7 @@ for source in docs/diagrams/*.dot; do
     picture=${source%.dot}.svg
     stamp="<!-- source: $(cksum <"$source") -->"
     [ "$(tail -n 1 "$picture" 2>/dev/null)" != "$stamp" ] || continue
-    [ "${1:-}" != --check ] || { echo "$picture is out of date: run make diagrams" >&2; exit 1; }
+    [ "${1:-}" != --check ] || { echo "$picture is out of date: run scripts/diagrams.sh" >&2; exit 1; }
     rendered=$(sed "/^digraph /a ${style//$'\n'/}" "$source" | dot -Tsvg)
     printf '%s\n' "$rendered" "$stamp" >"$picture"
 done

@@ -7,8 +7,8 @@
 # an archive.
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
-# The last release. Set this to the new commit after each release, and run `make keep-store`.
-commit="${RELEASE:-5cce03e73a4073e918d8e600855c994f8534be8e}"
+# The last release. Set this to the new commit after each release, and run `scripts/keep-store.sh`.
+commit="${RELEASE:-e3e4717321c893f75da221c11f272b48b9cde73c}"
 kept="${XDG_CACHE_HOME:-$HOME/.cache}/rusd-releases/$commit"
 if [ ! -x "$kept/rusd" ]; then
     if ! git cat-file -e "$commit^{commit}" 2>/dev/null; then

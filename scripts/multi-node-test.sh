@@ -1,5 +1,6 @@
 #!/usr/bin/env bash
-# Tests clusters of real processes: T1 election, T2 replication, T3 linearizable reads on followers,
+# Tests clusters of real processes on the default ports: T0 one member without flags, which is also
+# killed and restarted, T1 election, T2 replication, T3 linearizable reads on followers,
 # T4 kill -9 of the leader, T5 rejoin, T6 partition of the leader (in network namespaces made here;
 # this needs root and iproute2, and is otherwise reported as skipped), T7 five members, T8 rolling
 # kills. With membership changes: T9 grow from 1 to 5, T10 shrink from 5 to 1, T11 replace a dead
@@ -26,8 +27,10 @@ bin=${RUSD_BIN:-target/release/rusd}
 # The real etcdctl if `make` has built it, otherwise rusd's own.
 ctl=${ETCDCTL:-tools/bin/etcdctl}
 [ -n "${ETCDCTL:-}" ] || [ -x "$ctl" ] || { ctl=target/etcdctl; mkdir -p target; ln -sf "$(realpath "$bin")" "$ctl"; }
+bin=$(realpath -s "$bin")
+unset "${!ETCD_@}" "${!ETCDCTL_@}"
 curl=${GRPCURL:-tools/bin/grpcurl}
-[ -x "$curl" ] || tools/build.sh grpcurl || exit 1
+[[ -x $curl || ${only:-T7} != T7 ]] || tools/build.sh grpcurl || exit 1
 dir=$(mktemp -d)
 # shellcheck source=scripts/members.sh
 . scripts/members.sh
@@ -74,6 +77,58 @@ cleanup() { [ -z "${writer:-}" ] || kill "$writer" 2>/dev/null; slay_all; unlink
 trap cleanup EXIT
 trap 'exit 130' INT TERM
 
+alone() { "$ctl" "$@" 2>>"$dir/etcdctl.log"; }
+start_alone() { launch 1 "$dir/rusd.log" sh -c 'cd "$1" && exec "$2"' sh "$dir" "$bin"; }
+prints() { # prints TEXT COMMAND...: the command's standard output is exactly TEXT
+    local want=$1 got; shift; got=$("$@"); [ "$got" = "$want" ] || { echo "       wanted: $want"; echo "       got:    $got"; return 1; }
+}
+txn() { printf 'value("greeting") = "%s"\n\nput greeting servus\n\nget greeting\n\n' "$1" | alone txn; }
+answers() { [ "$(curl -s -o "$dir/body" -w '%{http_code}' "http://127.0.0.1:2379$1")" = 200 ] && grep -q "$2" "$dir/body"; }
+refused() { ! alone "$@" >/dev/null; }
+T0() { local n code revision
+    start_alone
+    check "a member without flags is healthy" eventually 20 healthy 1
+    check "its data is in ./default.etcd" test -d "$dir/default.etcd"
+    check "put" prints OK alone put greeting hello
+    check "get" prints $'greeting\nhello' alone get greeting
+    check "txn whose compare holds" prints $'SUCCESS\n\nOK' txn hello
+    check "txn whose compare doesn't" prints $'FAILURE\n\ngreeting\nservus' txn hello
+    check "del" prints 1 alone del greeting
+    check "del of nothing" prints 0 alone del greeting
+    check "get of nothing" prints "" alone get greeting
+    for n in $(seq 20); do alone put "k$n" "v$n" >/dev/null || break; done
+    check "20 puts" test "$n" = 20
+    check "an old revision" prints $'greeting\nhello' alone get greeting --rev 2
+    check "a future revision is refused" refused get greeting --rev 1000
+    check "an empty key is refused" refused put "" x
+    check "a put with an unknown lease is refused" refused put k v --lease 1234
+    check "compact" prints "compacted revision 5" alone compaction 5
+    check "a compacted revision is refused" refused get greeting --rev 2
+    check "member list" eval '[ "$(alone member list | wc -l)" = 1 ]'
+    check "status" eval 'alone endpoint status -w json | grep -q "\"version\":\"3.7.4\""'
+    check "alarm list is empty" prints "" alone alarm list
+    check "/health" answers /health '"health":"true"'
+    check "/readyz" answers /readyz ok
+    check "/version" answers /version '"etcdserver":"3.7.4"'
+    check "/metrics" answers /metrics '^etcd_server_has_leader 1'
+    # shellcheck disable=SC2034 # Read by `eval` below.
+    revision=$(alone get k1 -w fields | sed -n 's/^"Revision" : //p')
+
+    slay 1
+    start_alone
+    check "killed and started again, it is healthy" eventually 20 healthy 1
+    for n in $(seq 20); do prints "v$n" alone get "k$n" --print-value-only || break; done
+    check "all 20 values are there" test "$n" = 20
+    check "at the same revision" eval '[ "$(alone get k1 -w fields | sed -n "s/^\"Revision\" : //p")" = "$revision" ]'
+    check "what was compacted stays so" refused get greeting --rev 2
+    check "a second member on the same ports and directory is refused" eval '! (cd "$dir" && timeout 20 "$bin" >"$dir/second.log" 2>&1)'
+    check "and says why" grep -qi "address already in use" "$dir/second.log"
+    check "the first goes on" prints OK alone put k1 v1
+
+    kill -TERM "${pid[1]}"; wait "${pid[1]}"; code=$?; unset "pid[1]"
+    check "SIGTERM ends it in order" test $code = 0 -o $code = 143
+    check "its log has no errors" eval '! grep -E "\"level\":\"(error|fatal|panic)\"" "$dir/rusd.log"'
+}
 T1() { cluster 3; check "one leader, same leader id and term on all" eventually 10 agree; }
 T2() { local l i n ok; cluster 3; l=$(leader)
     for n in $(seq 100); do e "$l" put "k$n" "v$n" >/dev/null || break; done
@@ -105,7 +160,7 @@ unlink_hosts() { local i; [ -z "$ns" ] || for i in 1 2 3 b; do ip netns del "$ns
 elected() { local i; for i in 1 2 3; do [ "$i" != "$1" ] && [ "$(field "$i" Leader)" = "$(field "$i" MemberID)" ] && return; done; return 1; }
 leaderless() { [ "$(field "$1" Leader)" = 0 ]; }
 T6() { local l o
-    if [ "$(id -u)" != 0 ] || ! command -v ip >/dev/null; then echo "  SKIPPED: needs root and ip (iproute2)"; return; fi
+    if [ "$(id -u)" != 0 ] || ! command -v ip >/dev/null; then echo "  SKIPPED: T6 needs root and ip (iproute2)" | tee -a "${RUSD_SKIPPED:-/dev/null}"; return; fi
     local i; for i in 1 2 3 4 5; do slay "$i"; rm -rf "$dir/rusd$i"; done
     hosts || { check "network namespaces can be made" false; unlink_hosts; return; }
     cluster 3; eventually 10 agree; l=$(leader); o=$(other "$l"); e "$o" put before cut >/dev/null
@@ -225,7 +280,7 @@ T14() { local i; cluster 3; write 1 2 3
         check "and follows" eventually 10 agree; done
     rest; check "no write has failed" test ! -s "$dir/failed"; complete 1 2 3; }
 
-for t in T1 T2 T3 T4 T5 T6 T7 T8 T9 T10 T11 T12 T13 T14; do
+for t in T0 T1 T2 T3 T4 T5 T6 T7 T8 T9 T10 T11 T12 T13 T14; do
     [ -z "$only" ] || [ "$only" = $t ] || continue
     echo "$t"; $t
 done

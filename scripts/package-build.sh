@@ -6,7 +6,8 @@
 # package-build.sh --check-size     a step of its own, so that an overrun still gives packages
 #
 # Without arguments it builds the two for Linux. Writes target/package/ARCH/rusd, and rusd.debug
-# beside it. Those for macOS are built on a Mac, and keep their symbols instead.
+# beside it; PACKAGE_DIR is another absolute path for target/package. Those for macOS are built on a
+# Mac, and keep their symbols instead.
 #
 # Needs `rustup target add x86_64-unknown-linux-musl aarch64-unknown-linux-musl`. C code (jemalloc,
 # aws-lc) is compiled by musl-gcc (Debian's musl-tools) for the host architecture, and by zig when
@@ -98,10 +99,10 @@ for arch in "${archs[@]}"; do
         link=(-- -C "link-arg=-B$sysroot/lib/rustlib/$host/bin/gcc-ld" -C "link-args=-fuse-ld=lld -Wl,--icf=all")
     fi
     if sha=$(git rev-parse --short=9 HEAD 2>/dev/null); then export RUSD_GIT_SHA=$sha; fi
-    out=target/package/$arch
+    out=${PACKAGE_DIR:-$PWD/target/package}/$arch
     mkdir -p "$out"
     built=${CARGO_TARGET_DIR:-target}/$target/shipped/rusd
-    profile=$PWD/$out/rusd.profdata
+    profile=$out/rusd.profdata
     if [[ $arch = macos-* || ${build[*]} = *zigbuild || ${PGO_PROFILE:-} = none ]]; then
         echo "package-build: $arch is built without profile-guided optimization"
         rm -f "$profile"

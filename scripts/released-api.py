@@ -3,7 +3,7 @@
 
     scripts/released-api.py CHECKOUT
 
-`make keep-store` adds its lines about documented items to tests/tidy/generated/released_api.rs.
+`scripts/keep-store.sh` adds its lines about documented items to tests/tidy/generated/released_api.rs.
 
 It stops compiling if a path, method, field or variant goes away, if a function takes another number
 of arguments, or if a struct that users can construct gains a field. It does not compare types, and

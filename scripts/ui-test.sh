@@ -2,7 +2,8 @@
 # Tests the web UI (/ui): lints its scripts, then runs user flows in a headless browser against
 # members that it starts.
 #
-# ui-test.sh [FILE...]     files of tests/ui, such as keys.test.js; by default all of them
+# ui-test.sh [FILE...]       files of tests/ui, such as keys.test.js; by default all of them
+# ui-test.sh --screenshot    writes docs/ui.png, from a cluster after five minutes of load
 #
 # RUSD_BIN chooses the binary. KEYS=1000000 sets the number of keys. UI_LIVE=1 serves the UI from
 # the working tree instead of the binary. As root it installs Debian's Chromium if that is missing;
@@ -27,6 +28,7 @@ fi
 cd tests/ui
 # npm writes this file at the end of an installation.
 [ node_modules/.package-lock.json -nt package-lock.json ] || npm ci --no-audit --no-fund --loglevel=error
+[ "${1:-}" != --screenshot ] || { cd ../.. && exec node tests/ui/screenshot.js; }
 npm run --silent types
 npm run --silent lint
 # Sequentially: each file starts its own members and browser.

@@ -27,17 +27,16 @@ jobs:
       fail-fast: false
       matrix:
         include:
-          - {name: lint, stages: verify book}
-          - {name: quick, stages: test bench-smoke single-node multi-node envelope-corners}
-          - {name: full, stages: test-rest}
-          - {name: operator, stages: upgrade operations ui}
-          - {name: release, stages: build}
+          - {name: lint, suites: lint}
+          - {name: quick, suites: quick bench acceptance envelope sim}
+          - {name: full, suites: rust}
+          - {name: operator, suites: upgrade operations ui}
     runs-on: ubuntu-24.04
     timeout-minutes: 90
     steps:
       - uses: actions/checkout@v4
         with:
-          # `make upgrade` builds the previous release from the history.
+          # The suite `upgrade` builds the previous release from the history.
           fetch-depth: 0
 
       - name: Rust
@@ -93,7 +92,7 @@ jobs:
           trap 'sudo chown -R "$USER" . ~/.cargo ~/.cache ~/go' EXIT
           as_root() { sudo env PATH="$PATH" HOME="$HOME" CARGO_TERM_COLOR=always "$@"; }
           git config --global --add safe.directory '*'
-          as_root bash .ci/run ${{ matrix.stages }} 2>&1 | tee logs/ci.log
+          as_root bash .ci/run ${{ matrix.suites }} 2>&1 | tee logs/ci.log
 
       - name: Save the Cargo cache, also after a failure
         if: ${{ !cancelled() && steps.cargo.outputs.cache-hit != 'true' }}

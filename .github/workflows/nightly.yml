@@ -1,50 +1,36 @@
+# Runs every suite in its long form, on the static binary: see docs/testing.md.
 name: nightly
 
-# Long suites, each in a job of its own: see docs/testing.md.
 on:
   schedule:
-    - cron: "47 3 * * *"
+    - cron: "47 2 * * *"
   workflow_dispatch:
 
 permissions:
   contents: read
 
 jobs:
-  run:
-    strategy:
-      fail-fast: false
-      matrix:
-        suite: [k8s, etcd-tests, outside-crate, mixed, upgrade, model]
+  build:
     runs-on: ubuntu-24.04
-    timeout-minutes: 120
+    timeout-minutes: 60
     steps:
       - uses: actions/checkout@v4
-        with:
-          # `make upgrade` builds earlier releases from the history.
-          fetch-depth: 0
 
-      - name: Rust
+      - name: Build
         run: |
-          rustup toolchain install 1.95 --profile minimal
+          rustup toolchain install 1.95 --profile minimal --target x86_64-unknown-linux-musl
           rustup default 1.95
+          sudo apt-get update
+          sudo apt-get install -y musl-tools
+          PGO_PROFILE=none scripts/package-build.sh amd64
 
-      - uses: actions/setup-go@v5
+      - uses: actions/upload-artifact@v4
         with:
-          go-version-file: tools/go.mod
-          cache: false
+          name: program-amd64
+          path: target/package
+          if-no-files-found: error
+          retention-days: 14
 
-      - uses: mamba-org/setup-micromamba@v2
-        with:
-          micromamba-binary-path: ${{ runner.temp }}/bin/micromamba
-          init-shell: none
-
-      - name: MinIO
-        run: |
-          PATH="$RUNNER_TEMP/bin:$PATH" tools/minio.sh
-          test -x tools/bin/minio
-
-      # Loop devices and network namespaces need root. A skipped test fails the run.
-      - name: Test
-        run: |
-          git config --global --add safe.directory '*'
-          sudo env PATH="$PATH" HOME="$HOME" make release-check ONLY=${{ matrix.suite }}
+  suites:
+    needs: build
+    uses: ./.github/workflows/suites.yml

@@ -139,8 +139,14 @@ jobs:
           tools/build.sh grpcurl
           sudo env "PATH=$PATH" CI=true scripts/package-test.sh archive deb hosts image shell
 
+  suites:
+    needs: build
+    uses: ./.github/workflows/suites.yml
+    with:
+      tests: binary
+
   publish:
-    needs: [package, arm64]
+    needs: [package, arm64, suites]
     if: github.ref_type == 'tag'
     runs-on: ubuntu-24.04
     timeout-minutes: 20
@@ -196,7 +202,7 @@ jobs:
           RUSD_BIN: target/package/${{ matrix.arch }}/rusd
         run: |
           brew install bash coreutils
-          PATH="$(brew --prefix)/bin:$(brew --prefix coreutils)/libexec/gnubin:$PATH" scripts/single-node-test.sh
+          PATH="$(brew --prefix)/bin:$(brew --prefix coreutils)/libexec/gnubin:$PATH" scripts/multi-node-test.sh --only T0
 
       - uses: actions/upload-artifact@v4
         with:

@@ -1,5 +1,5 @@
-//! Slow disks, high latency and low bandwidth. `make envelope` compares a whole grid of them with
-//! etcd; these are its worst cases.
+//! Slow disks, high latency and low bandwidth. `make bench MODE=envelope` compares a whole grid
+//! of them with etcd; these are its worst cases.
 //!
 //! The election timeout is long, so that a busy machine causes no election. The delays are scaled
 //! to match.

@@ -1,5 +1,5 @@
 //! Self-repair: damaged state is fetched, a damaged log gets a new member id, and the only copy
-//! serves what it can. `make repair-demo` shows the first test.
+//! serves what it can. `make check ONLY=repair` shows the first test.
 
 use crate::corruption::{alarms, alter, altered_cluster};
 use prost::Message;

@@ -1,5 +1,5 @@
 //! `rusd undo --namespace` and `--object`, on objects that the tests write as an API server would.
-//! `make k8s` runs them beside real controllers.
+//! `make check ONLY=k8s` runs them beside real controllers.
 
 use crate::undo::{all, both, command, json_lines};
 use rusd::pb::etcdserverpb::DeleteRangeRequest;

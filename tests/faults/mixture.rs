@@ -1,5 +1,5 @@
 //! Randomized fault injection with all fault kinds: short runs in every test run, and a long one
-//! (`make fault`).
+//! (`make check ONLY=random-faults`).
 
 use crate::fault::kinds::{Kind, possible};
 use crate::fault::world::{Spec, World, with_world};
@@ -110,9 +110,9 @@ fn five_members_on_disks_that_lose_power_are_linearizable() {
         .assert_clean();
 }
 
-/// `make fault`: tests one cluster after the other. Each has a seed that repeats it alone.
+/// Tests one cluster after the other. Each has a seed that repeats it alone.
 #[test]
-#[ignore = "runs for FAULT_MINUTES"]
+#[ignore = "make check ONLY=random-faults"]
 fn a_long_mixture() {
     let time = Duration::from_secs_f64(number::<f64>("FAULT_MINUTES").unwrap_or(10.0) * 60.0);
     let (first, begun) = (seed(), Instant::now());

@@ -123,7 +123,7 @@ pub fn run(arguments: &[String]) -> bool {
 }
 
 fn batch(seeds: impl Iterator<Item = u64> + Send, time: Duration, replays: bool) -> bool {
-    println!("simulating {}", rusd_testkit::rusd().display());
+    println!("simulating {}", rusd_testkit::preloadable_rusd().display());
     let (seeds, totals, started) =
         (Mutex::new(seeds), Mutex::new(Totals::default()), Instant::now());
     let next = || seeds.lock().expect("no panic").next().filter(|_| started.elapsed() < time);
@@ -212,7 +212,7 @@ fn simulate(seed: u64, prints_timeline: bool) -> (Trace, Option<String>) {
         seed,
         preload: &preload,
         scenario: (&this, &[SCENARIO_FLAG.into(), seed.to_string(), unknown_flags()]),
-        program: &rusd_testkit::rusd(),
+        program: &rusd_testkit::preloadable_rusd(),
         directory: directory.path(),
         prints_timeline,
     });
@@ -222,7 +222,7 @@ fn simulate(seed: u64, prints_timeline: bool) -> (Trace, Option<String>) {
 /// The optional flags that the server lacks, as an earlier release does, separated by commas.
 fn unknown_flags() -> String {
     static HELP: LazyLock<String> = LazyLock::new(|| {
-        let output = Command::new(rusd_testkit::rusd()).arg("--help").output();
+        let output = Command::new(rusd_testkit::preloadable_rusd()).arg("--help").output();
         String::from_utf8_lossy(&output.expect("the server is built").stdout).into_owned()
     });
     OPTIONAL_FLAGS

@@ -8,6 +8,7 @@
 //! | `messages` | no message advises deleting data |
 //! | `released_api` | what the last release exported still compiles |
 //! | `documents` | links, paths, log lines, metrics and figures in documents |
+//! | `suites` | every test has a runner, and the commands that name one exist |
 
 mod circles;
 mod documents;
@@ -17,6 +18,7 @@ mod messages;
 mod released_api;
 mod sizes;
 mod source;
+mod suites;
 
 /// The source directories of the product crates.
 const PRODUCT: [&str; 25] = [

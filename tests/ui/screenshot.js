@@ -1,5 +1,5 @@
 // Takes docs/ui.png from a real three-member cluster under a small Kubernetes-like load.
-// The load runs for five minutes unless MINUTES is set: `make screenshot`.
+// The load runs for five minutes unless MINUTES is set: `scripts/ui-test.sh --screenshot`.
 
 import { setTimeout as wait } from "node:timers/promises";
 import { start } from "./browser.js";

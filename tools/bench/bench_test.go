@@ -72,7 +72,7 @@ func TestScenarios(t *testing.T) {
 // A workload must have a target, a published row or a place in a preset, or be needed by one that has.
 func TestEveryWorkloadIsUsed(t *testing.T) {
 	used := strings.Split(quickWorkloads+","+smokeWorkloads+","+trainedWorkloads, ",")
-	used = append(used, "scale-") // `make bench-scale` judges these by their growth
+	used = append(used, "scale-") // `make bench MODE=scale` judges these by their growth
 	used = slices.Concat(used, report.PublishedWorkloads(), report.ScaleWorkloads())
 	for _, target := range report.Targets {
 		used = append(used, target.Workload)

@@ -113,9 +113,9 @@ func parse(args []string) (options, error) {
 
 // makeCommand returns the command that repeats a published run. The page names each binary by its commit, not by its path.
 func (o options) makeCommand() string {
-	command := "make bench-publish"
+	command := "make bench MODE=publish"
 	if o.build == report.Cargo {
-		command += " RUSD=... BUILD=cargo"
+		command += " RUSD_BIN=... BUILD=cargo"
 	}
 	for _, setting := range []string{"ONLY=" + o.only, fmt.Sprint("ROUNDS=", o.rounds), fmt.Sprint("SEED=", o.seed), fmt.Sprint("PODS=", o.pods), fmt.Sprint("KEYS=", o.keys)} {
 		if !slices.Contains([]string{"ONLY=", "ROUNDS=3", "SEED=1", "PODS=0", fmt.Sprint("KEYS=", manyKeys)}, setting) {
@@ -206,7 +206,7 @@ func run(args []string) error {
 func render(dir string) error {
 	again, err := report.Render(dir, nil)
 	if len(again) > 0 {
-		fmt.Fprintf(os.Stderr, "bench: some ratios are missing or did not repeat: make bench-publish ONLY=%s\n", strings.Join(again, ","))
+		fmt.Fprintf(os.Stderr, "bench: some ratios are missing or did not repeat: make bench MODE=publish ONLY=%s\n", strings.Join(again, ","))
 	}
 	return err
 }

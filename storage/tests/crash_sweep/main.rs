@@ -2,9 +2,9 @@
 //! store as a power cut at each write, sync and rename may leave it, with any part of the unsynced
 //! data lost.
 //!
-//! `make crash-sweep` tests every crash point (`RUSD_SWEEP=full`); by default the tests take a
-//! sample. `RUSD_SWEEP=2000` sets the sample size, and `RUSD_PART=3/20` runs one shard of a full
-//! sweep. `SEED=7` repeats a trace as far as thread timing allows, and `RUSD_POINT=812` tests
+//! `RUSD_SWEEP=full` tests every crash point, as in `make check ONLY=crash-sweep`; by default the
+//! tests take a sample. `RUSD_SWEEP=2000` sets the sample size, and `RUSD_PART=3/20` runs one
+//! shard. `SEED=7` repeats a trace as far as thread timing allows, and `RUSD_POINT=812` tests
 //! only one of its points.
 
 mod corruption;

@@ -45,7 +45,7 @@ async fn stores_of_former_releases_open() {
     if archives.is_empty() {
         skipped(
             "stores of former releases",
-            "none is kept in tests/beside_etcd/etcd_files/stores; `make keep-store` makes one",
+            "none is kept in tests/beside_etcd/etcd_files/stores; `scripts/keep-store.sh` makes one",
         );
     }
     for archive in archives {
@@ -104,7 +104,7 @@ async fn continuous_backups_of_former_releases_restore() {
 
 /// `RUSD_BIN` is the binary of that release, in a directory named after its commit.
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "writes into the source tree, once for each release: make keep-store"]
+#[ignore = "writes into the source tree, once for each release: scripts/keep-store.sh"]
 async fn keep_a_store() {
     let commit =
         rusd().parent().and_then(Path::file_name).expect("a directory").display().to_string();

@@ -222,7 +222,7 @@ async fn a_proxy_without_http2_is_found() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "make mixed"]
+#[ignore = "make check ONLY=mixed"]
 async fn a_proxy_without_http2_is_found_before_older_releases() {
     behind_a_proxy("former-etcd").await;
     behind_a_proxy("oldest-etcd").await;
@@ -315,7 +315,7 @@ async fn a_restore_asks_if_the_flags_contradict_a_snapshot_of_etcd() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "make mixed"]
+#[ignore = "make check ONLY=mixed"]
 async fn no_release_is_taken_for_a_proxy_over_tls() {
     for etcd in ["oldest-etcd", "former-etcd", "etcd"] {
         let mut cluster = etcd_cluster(2, &["--peer-auto-tls"]);

@@ -126,7 +126,7 @@ async fn data_go_there_and_back_unchanged() {
 
 /// `KEYS` sets the number of keys.
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "make large-files"]
+#[ignore = "make check ONLY=large-files"]
 async fn a_million_keys_go_there_and_back_unchanged() {
     round_trip(std::env::var("KEYS").ok().and_then(|keys| keys.parse().ok()).unwrap_or(1_000_000))
         .await;

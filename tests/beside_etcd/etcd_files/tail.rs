@@ -72,7 +72,7 @@ async fn accepted_and_rejected_membership_changes_are_followed() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "make mixed"]
+#[ignore = "make check ONLY=mixed"]
 async fn the_same_from_older_releases() {
     for etcd in ["former-etcd", "oldest-etcd"] {
         requests_of_a_user(etcd).await;

@@ -80,7 +80,7 @@ async fn switch_binary(
 /// Old and new members each act as leader and send each other snapshots; one is rolled back and
 /// upgraded again.
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "builds the released build: make upgrade"]
+#[ignore = "builds the released build: make check ONLY=upgrade"]
 async fn members_are_updated_one_by_one_under_load() {
     let Some(old) = release(None) else { return };
     let cluster = updated(&old, true).await;
@@ -89,7 +89,7 @@ async fn members_are_updated_one_by_one_under_load() {
 
 /// The old release knows nothing of the new history, and must adopt it from the state.
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "builds the released build: make upgrade"]
+#[ignore = "builds the released build: make check ONLY=upgrade"]
 async fn a_forced_member_grows_and_goes_back() {
     let Some(old) = release(None) else { return };
     let mut cluster = Cluster::running(2, &[UNCHECKED]).await;
@@ -106,7 +106,7 @@ async fn a_forced_member_grows_and_goes_back() {
 /// A single member gets no snapshot, so the old release must read what this one wrote. Each kind of
 /// last write before a clean stop is tried.
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "builds the released build: make upgrade"]
+#[ignore = "builds the released build: make check ONLY=upgrade"]
 async fn the_only_member_goes_back_after_each_clean_stop() {
     let Some(old) = release(None) else { return };
     let mut cluster = Cluster::prepare(1, &["--snapshot-count=50"]);
@@ -149,7 +149,7 @@ async fn the_only_member_goes_back_after_each_clean_stop() {
 
 /// A role with many permissions for few keys, which the releases keep in different orders.
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "builds the released build: make upgrade"]
+#[ignore = "builds the released build: make check ONLY=upgrade"]
 async fn both_releases_agree_on_the_grants_of_a_large_role() {
     let Some(old) = release(None) else { return };
     let mut cluster = Cluster::prepare(2, &[]);
@@ -186,7 +186,7 @@ async fn both_releases_agree_on_the_grants_of_a_large_role() {
 
 /// The old release must not touch a compressed store, and must read all of a converted one.
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "builds the released build: make upgrade"]
+#[ignore = "builds the released build: make check ONLY=upgrade"]
 async fn older_release_reads_a_compressed_store_after_its_conversion() {
     let Some(old) = release(Some(BEFORE_COMPRESSION)) else { return };
     let mut cluster = Cluster::running(1, &[]).await;
@@ -277,7 +277,7 @@ async fn assert_all_have(cluster: &Cluster, members: &[usize], value: &[u8]) {
 
 /// The new member has format 3, but the operator has not chosen that for the cluster.
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "builds the released build: make upgrade"]
+#[ignore = "builds the released build: make check ONLY=upgrade"]
 async fn older_release_returns_although_a_member_was_replaced() {
     let Some(old) = release(Some(BEFORE_DELTAS)) else { return };
     let mut cluster = Cluster::prepare(3, &[UNCHECKED]);
@@ -309,7 +309,7 @@ async fn older_release_returns_although_a_member_was_replaced() {
 
 /// The last member to join would stop at any delta that was left in the old leader's log.
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "builds the released build: make upgrade"]
+#[ignore = "builds the released build: make check ONLY=upgrade"]
 async fn older_release_returns_to_a_cluster_with_deltas_after_its_conversion() {
     let Some(old) = release(Some(BEFORE_DELTAS)) else { return };
     for members in [&[0][..], &[0, 1, 2]] {
@@ -334,7 +334,7 @@ async fn older_release_returns_to_a_cluster_with_deltas_after_its_conversion() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "builds the released build: make upgrade"]
+#[ignore = "builds the released build: make check ONLY=upgrade"]
 async fn older_member_joins_a_cluster_with_deltas_by_snapshot() {
     let Some(old) = release(Some(BEFORE_DELTAS)) else { return };
     for members in [&[0][..], &[0, 1]] {
@@ -353,7 +353,7 @@ async fn older_member_joins_a_cluster_with_deltas_by_snapshot() {
 /// Nothing that old members can't read is written until all are upgraded. After that there is no
 /// rollback.
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "builds an older release: make upgrade"]
+#[ignore = "builds an older release: make check ONLY=upgrade"]
 async fn older_members_are_upgraded_before_new_commands_are_used() {
     let Some(old) = release(Some(BEFORE_DOWNGRADES)) else { return };
     let mut cluster = updated(&old, false).await;
@@ -443,7 +443,7 @@ async fn sees_older_ones(cluster: &Cluster) {
 
 /// Follows the procedure in docs/migration.md.
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs the etcd before ours: make upgrade"]
+#[ignore = "needs the etcd before ours: make check ONLY=upgrade"]
 async fn a_cluster_goes_to_the_etcd_before() {
     let files = tempfile::tempdir().expect("a directory");
     let cluster = Cluster::running(3, &[]).await;

@@ -296,7 +296,7 @@ async fn refuses_an_untested_version() {
 
 /// etcd changes its cluster version, and ends a downgrade, only once every member agrees.
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "make mixed"]
+#[ignore = "make check ONLY=mixed"]
 async fn does_not_hold_back_an_upgrade_or_a_downgrade_of_etcd() {
     let mut trial = Trial::running(Etcd::V3_5, 1, &[]).await;
     let url = trial.cluster.members[0].client_url();

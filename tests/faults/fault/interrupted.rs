@@ -76,7 +76,7 @@ async fn move_on(world: &World, member: usize) {
 /// installed a snapshot and serves. Each time it must recover with either the old state or the new
 /// one.
 #[test]
-#[ignore = "takes a minute"]
+#[ignore = "takes a minute: make check ONLY=faults LONG=1"]
 fn a_member_recovers_from_a_crash_at_each_step_of_a_snapshot_install() {
     let steps = [(DieAt::Rename, 3), (DieAt::Unlink, 4), (DieAt::Sync, 5), (DieAt::Write, 5)];
     crash_while_installing(

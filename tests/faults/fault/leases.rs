@@ -63,7 +63,7 @@ async fn successor(world: &World, old: usize) -> usize {
 /// When the stopped leader wakes up, the lease has long expired by its clock, but the next leader
 /// has renewed it.
 #[test]
-#[ignore = "takes half a minute"]
+#[ignore = "takes half a minute: make check ONLY=faults LONG=1"]
 fn a_paused_leader_does_not_expire_a_lease_that_its_successor_renewed() {
     with_world(Spec::new(3, 1), |mut world| async move {
         let trial = Trial::begin(&world, LOAD);

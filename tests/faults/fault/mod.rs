@@ -12,7 +12,7 @@
 //! Each test here injects one fault into a real cluster: the members must recover, and the checkers
 //! in `tests/support/src/linearizability` must find no violation. `each_kind` injects every kind
 //! once, in isolation; the other files have one scenario per fault. Slow tests are ignored by
-//! default, and run by `make fault-stories`.
+//! default, and run by `make check ONLY=faults LONG=1`.
 #![allow(dead_code)] // The clients and checkers have more than these tests need.
 
 pub mod disks;

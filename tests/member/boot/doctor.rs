@@ -21,7 +21,9 @@ impl Report {
     /// Checks a member with its start flags plus `more`. The last occurrence of a flag wins.
     fn of(cluster: &Cluster, member: usize, more: &[String]) -> Self {
         let start = cluster.command(member);
-        let mut command = Command::new(rusd());
+        let is_rusd = cluster.members[member].binary == rusd();
+        let mut command =
+            Command::new(if is_rusd { cluster.members[member].program() } else { rusd() });
         command
             .args(["doctor", "-w", "json"])
             .args(start.get_args())

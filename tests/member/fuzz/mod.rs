@@ -11,7 +11,8 @@
 //! decoders   sends arbitrary bytes to every decoder: client, peer, log and snapshot
 //! ```
 //!
-//! `make fuzz MINUTES=60` runs all targets for that long, and `make test-all` for a few seconds.
+//! `make check ONLY=fuzz MINUTES=60` runs all targets for that long, and `make test-all` for a few
+//! seconds.
 
 mod decoders;
 mod drive;

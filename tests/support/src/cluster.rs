@@ -45,6 +45,16 @@ pub struct Member {
 }
 
 impl Member {
+    /// The binary, or the one that can load the library that the environment preloads.
+    pub fn program(&self) -> PathBuf {
+        let preloads = self.environment.iter().any(|(name, _)| name == "LD_PRELOAD");
+        if preloads && self.binary == rusd() {
+            crate::preloadable_rusd()
+        } else {
+            self.binary.clone()
+        }
+    }
+
     /// `http://HOST:CLIENT_PORT`.
     pub fn client_url(&self) -> String {
         format!("http://{}:{}", self.host, self.client_port)
@@ -170,10 +180,10 @@ impl Cluster {
         let mut command = match it.prefix.split_first() {
             Some((first, rest)) => {
                 let mut command = Command::new(first);
-                command.args(rest).arg(&it.binary);
+                command.args(rest).arg(it.program());
                 command
             }
-            None => Command::new(&it.binary),
+            None => Command::new(it.program()),
         };
         command
             .args([format!("--name={}", it.name), format!("--data-dir={}", it.data_dir.display())])

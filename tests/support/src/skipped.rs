@@ -2,7 +2,7 @@
 
 use std::io::Write;
 
-/// Reports a skipped test, and appends it to the file that `make test-all` prints at the end.
+/// Reports a skipped test, and appends it to the file that `scripts/check.sh` prints.
 pub fn skipped(what: &str, why: &str) {
     eprintln!("\n#### SKIPPED: {what}: {why} ####\n");
     let Some(path) = std::env::var_os("RUSD_SKIPPED") else { return };

@@ -39,7 +39,7 @@ func main() {
 	flag.IntVar(&o.failovers, "failovers", 1, "number of times that the leader is killed in each trial")
 	flag.BoolVar(&o.failoverOnly, "failover-only", false, "measure only the failovers, in one round and without a verdict")
 	flag.StringVar(&o.only, "only", "", "names of cells or shell patterns, separated by commas; empty: all")
-	flag.BoolVar(&o.corners, "corners", false, "run only the corner cells, which suit a debug build; skip if the machine can't run them")
+	flag.BoolVar(&o.corners, "corners", false, "run only the corner cells, which suit a debug build")
 	flag.BoolVar(&o.list, "list", false, "list the cells and exit")
 	flag.IntVar(&o.parallel, "parallel", 7, "number of cells that run at the same time")
 	flag.Uint64Var(&o.seed, "seed", 0, "seed for jitter, packet loss and values; 0: random")
@@ -99,10 +99,6 @@ func run(ctx context.Context, o options) (err error) {
 		}
 	}
 	if err := probe(cells); err != nil {
-		if o.corners {
-			log.Printf("SKIPPED, nothing was tested: this needs root and /dev/net/tun: %v", err)
-			return nil
-		}
 		return fmt.Errorf("this needs root, /dev/net/tun and the cgroup CPU controller: %w", err)
 	}
 	if err := os.MkdirAll(o.dir, 0o755); err != nil {

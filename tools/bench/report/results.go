@@ -81,7 +81,7 @@ func (r *Results) fits(w *Workload) error {
 	for _, other := range r.Workloads {
 		if was, is := other.origin(), w.origin(); was != is {
 			return fmt.Errorf("results for rusd %s and etcd %s on %s cannot be merged with those for rusd %s and etcd %s on %s; "+
-				"`make bench-publish` reruns everything", is.rusd, is.etcd, is.machine, was.rusd, was.etcd, was.machine)
+				"`make bench MODE=publish` reruns everything", is.rusd, is.etcd, is.machine, was.rusd, was.etcd, was.machine)
 		}
 	}
 	return nil

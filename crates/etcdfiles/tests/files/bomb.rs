@@ -157,7 +157,7 @@ fn etcd_survives_compactions() {
 }
 
 #[test]
-#[ignore = "make large-files"]
+#[ignore = "make check ONLY=large-files"]
 fn etcd_survives_compactions_at_every_edge() {
     check_survives_all([
         1,

@@ -9,8 +9,8 @@
 //! reply     their responses, kept as messages
 //! ```
 //!
-//! `make compare SEED= SECONDS= KEYS=` runs one scenario after another. Each has a seed that
-//! reproduces it.
+//! `make check ONLY=compare SEED= MINUTES= KEYS=` runs one scenario after another. Each has a seed
+//! that reproduces it.
 
 mod both;
 mod keys;
@@ -53,7 +53,7 @@ async fn thousands_of_keys_are_the_same() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "runs for COMPARE_SECONDS"]
+#[ignore = "make check ONLY=compare"]
 async fn scenarios_until_the_deadline() {
     let until = Instant::now() + Duration::from_secs(number("COMPARE_SECONDS").unwrap_or(600));
     let (mut stories, mut whole) = (0, 0);

@@ -7,7 +7,7 @@ use rusd_testkit::cluster::Cluster;
 use rusd_testkit::operator::{QUICK, add_with_retry, newcomer, start_joining};
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "make mixed"]
+#[ignore = "make check ONLY=mixed"]
 async fn an_incomplete_check_fails() {
     let mut cluster = Cluster::prepare(1, &[&QUICK[..], &["--max-learners=2"]].concat());
     use_wal_dir(&mut cluster);

@@ -1,13 +1,13 @@
 //! Interruptions, failing disks and mistakes leave a data dir on which one server has all data.
 
-use super::{client, command, expect, start_etcd, switch, to_etcd};
+use super::{client, command_of, expect, start_etcd, switch, to_etcd};
 use crate::mixed::harness::Etcd;
 use rusd_testkit::cluster::Cluster;
 use rusd_testkit::disk::Disk;
 use rusd_testkit::operator::QUICK;
 use rusd_testkit::process::run;
 use rusd_testkit::shim::{DieAt, Shim};
-use rusd_testkit::{TEST_TIMEOUT, eventually, rusd, skipped};
+use rusd_testkit::{TEST_TIMEOUT, eventually, preloadable_rusd, rusd, skipped};
 use std::fs::{self, File};
 use std::os::unix::fs::{FileExt, MetadataExt, chown};
 use std::path::Path;
@@ -72,7 +72,7 @@ async fn an_interruption_at_any_step_leaves_a_usable_directory(etcd: Etcd) {
             }
             let shim = Shim::new(&cluster.root().join("faults")).expect("a C compiler");
             shim.die_at(DieAt::Sync, step);
-            let mut interrupted = command(&cluster, 0, etcd, flags);
+            let mut interrupted = command_of(&preloadable_rusd(), &cluster, 0, etcd, flags);
             interrupted.envs(shim.environment(cluster.root()));
             let output = run(interrupted, TEST_TIMEOUT);
             if !shim.died() {
@@ -99,7 +99,7 @@ async fn a_failing_disk_replaces_nothing(etcd: Etcd) {
     let data_dir = cluster.members[0].data_dir.clone();
     let shim = Shim::new(&cluster.root().join("faults")).expect("a C compiler");
     let convert = |faulty: &Path| {
-        let mut command = command(&cluster, 0, etcd, &[]);
+        let mut command = command_of(&preloadable_rusd(), &cluster, 0, etcd, &[]);
         command.envs(shim.environment(faulty));
         tokio::task::spawn_blocking(|| run(command, TEST_TIMEOUT))
     };

@@ -14,14 +14,25 @@ use rusd_testkit::client::Client;
 use rusd_testkit::cluster::{Cluster, READY};
 use rusd_testkit::process::{Process, RunOutput, run, tail};
 use rusd_testkit::{TEST_TIMEOUT, eventually, rusd};
+use std::path::Path;
 use std::process::Command;
 
 const TOOK_OVER: &str = "took over the data";
 
 /// The command for a member's directories.
 fn command(cluster: &Cluster, member: usize, etcd: Etcd, flags: &[&str]) -> Command {
+    command_of(&rusd(), cluster, member, etcd, flags)
+}
+
+fn command_of(
+    program: &Path,
+    cluster: &Cluster,
+    member: usize,
+    etcd: Etcd,
+    flags: &[&str],
+) -> Command {
     let member = &cluster.members[member];
-    let mut command = Command::new(rusd());
+    let mut command = Command::new(program);
     command.args(["to-etcd", "--version", etcd.version(), "--data-dir"]).arg(&member.data_dir);
     command.args(member.flags.iter().filter(|flag| flag.starts_with("--wal-dir=")));
     command.arg("--command-timeout=20s").args(flags).envs(member.environment.iter().cloned());

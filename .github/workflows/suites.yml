@@ -1,0 +1,103 @@
+# Runs the suites of scripts/suites.sh in their long forms, each in a job of its own. The caller has
+# uploaded the binary under test as the artifact `program-amd64`.
+name: suites
+
+on:
+  workflow_call:
+    inputs:
+      tests:
+        description: "`binary` for only the suites that start the binary under test"
+        type: string
+        default: ""
+
+permissions:
+  contents: read
+
+jobs:
+  list:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 5
+    outputs:
+      suites: ${{ steps.list.outputs.suites }}
+    steps:
+      - uses: actions/checkout@v4
+
+      - id: list
+        env:
+          TESTS: ${{ inputs.tests }}
+        run: echo "suites=$(scripts/check.sh names "$TESTS" | jq -cRn '[inputs]')" >>"$GITHUB_OUTPUT"
+
+  run:
+    name: ${{ matrix.suite }}
+    needs: list
+    strategy:
+      fail-fast: false
+      matrix:
+        suite: ${{ fromJSON(needs.list.outputs.suites) }}
+    runs-on: ubuntu-24.04
+    timeout-minutes: 240
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          # The suite `upgrade` builds earlier releases from the history.
+          fetch-depth: 0
+
+      - uses: actions/download-artifact@v4
+        with:
+          name: program-amd64
+          path: target/tested
+
+      - uses: actions/setup-go@v5
+        with:
+          # The newest patch release, because Go is the reference for X.509.
+          go-version: "1.26"
+          check-latest: true
+          cache: false
+
+      - uses: mamba-org/setup-micromamba@v2
+        with:
+          micromamba-binary-path: ${{ runner.temp }}/bin/micromamba
+          init-shell: none
+
+      - name: Install what the suite needs
+        env:
+          SUITE: ${{ matrix.suite }}
+        run: |
+          echo "$RUNNER_TEMP/bin" >>"$GITHUB_PATH"
+          rustup toolchain install 1.95 --profile minimal --component rustfmt,clippy,llvm-tools
+          rustup default 1.95
+          sudo apt-get update
+          sudo apt-get install -y xfsprogs btrfs-progs
+          case $SUITE in
+              deny) cargo install --locked cargo-deny ;;
+              macos) rustup target add aarch64-apple-darwin ;;
+              packages)
+                  rustup target add x86_64-unknown-linux-musl aarch64-unknown-linux-musl
+                  sudo apt-get install -y musl-tools debian-archive-keyring mmdebstrap crun debootstrap lintian \
+                      python3-yaml qemu-user-static skopeo umoci
+                  sudo pip install --break-system-packages ziglang cargo-zigbuild
+                  ;;
+          esac
+
+      # Loop devices and network namespaces need root. sudo resets PATH, even if asked to preserve it.
+      - name: Test
+        run: |
+          # Artifacts lose the executable bit.
+          chmod +x target/tested/amd64/rusd
+          git config --global --add safe.directory '*'
+          sudo env PATH="$PATH" HOME="$HOME" make check ONLY=${{ matrix.suite }} LONG=1 MINUTES=90 RUSD_BIN=target/tested/amd64/rusd
+
+      # A simulated seed repeats a run only with the same binary, so that is kept with the timelines.
+      - name: Logs
+        if: failure()
+        uses: actions/upload-artifact@v4
+        with:
+          name: logs-${{ matrix.suite }}
+          path: |
+            target/check/*.log
+            target/etcd-tests
+            target/fuzz
+            target/sim
+            target/release/rusd
+          if-no-files-found: ignore
+          retention-days: 14

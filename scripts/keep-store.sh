@@ -1,0 +1,13 @@
+#!/usr/bin/env bash
+# Run this after each release, once scripts/last-release.sh names it. It saves a store and a
+# continuous backup of that release, which all later releases must open. It also adds the library's
+# documented items to those that must keep compiling. The hidden ones are frozen in src/compat.
+set -euo pipefail
+cd "$(dirname "${BASH_SOURCE[0]}")/.."
+api=tests/tidy/generated/released_api.rs
+RUSD_BIN=$(scripts/last-release.sh)
+export RUSD_BIN
+"${CARGO:-cargo}" test --workspace --test beside_etcd -- --ignored --exact etcd_files::kept::keep_a_store
+added=$(scripts/released-api.py . | grep -E 'rusd::([A-Z]|pb::)')
+grep -vxFf $api <<<"$added" >target/released_api.rs || true
+cat target/released_api.rs >>$api
