@@ -5,10 +5,13 @@ go 1.26.0
 tool (
 	go.etcd.io/etcd/tests/v3/common
 	go.etcd.io/etcd/tests/v3/e2e
+	go.etcd.io/etcd/tests/v3/robustness/scenarios
+	go.etcd.io/etcd/tests/v3/robustness/validate
 )
 
 require (
 	github.com/VividCortex/ewma v1.2.0 // indirect
+	github.com/anishathalye/porcupine v1.1.0 // indirect
 	github.com/beorn7/perks v1.0.1 // indirect
 	github.com/bgentry/speakeasy v0.2.0 // indirect
 	github.com/cenkalti/backoff/v5 v5.0.3 // indirect

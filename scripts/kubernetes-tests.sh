@@ -1,0 +1,63 @@
+#!/usr/bin/env bash
+# Runs Kubernetes' own tests on rusd, from the Kubernetes that tools/k8s/go.mod pins. The suite
+# `integration` runs API servers and controllers, and `storage` tests the API server's storage layer.
+# docs/testing.md lists the expected failures with reasons; the script exits with 0 if no other test
+# fails. Prints "N passed, N failed" last.
+#
+# kubernetes-tests.sh [--server rusd|etcd] [--suite integration|storage] [--short] [--build] [--jobs N] [--out DIR] [PATTERN]
+# PATTERN is a regular expression that selects from lines such as "client TestPatch". RUSD_BIN
+# chooses the binary. --server etcd runs the same tests on the real etcd. --short runs the tests that
+# use the store most, and --build only builds the tests. Each test has a log in DIR
+# (target/kubernetes-tests).
+#
+# Each test starts the program `etcd` from PATH. The storage tests would embed it instead, but they
+# are built with tools/k8s/etcdserver. Tests run in parallel only as root, each in its own network
+# namespace.
+set -uo pipefail
+cd "$(dirname "${BASH_SOURCE[0]}")/.." || exit
+. scripts/go-suites.sh
+
+one() { # one PACKAGE TEST
+    local directory=$root
+    case $1 in
+        transformation) directory=$sources/test/integration/controlplane/$1 ;;
+        etcd | apiserver | client | garbagecollector) directory=$sources/test/integration/$1 ;;
+    esac
+    PATH=$root/bin:$PATH run_test "$1" "$2" "$directory" 900 "$PWD/tools/bin/k8s-$1-tests"
+}
+
+suites="storage integration" out=target/kubernetes-tests
+read_options "$@"
+packages=() binaries=()
+for suite in $suites; do
+    case $suite in
+        integration) packages+=(etcd apiserver client garbagecollector transformation) ;;
+        storage) packages+=(etcd3 cacher registry) ;;
+        *) usage ;;
+    esac
+done
+for package in "${packages[@]}"; do binaries+=("k8s-$package-tests"); done
+prepare "${binaries[@]}"
+
+if [[ $suites = *integration* ]]; then
+    # The tests read and write files in Kubernetes' source tree. They find it from their working
+    # directory, or from the module's name below the directory that Bazel's variables give.
+    kubernetes=$(module_dir tools/k8s k8s.io/kubernetes) && api=$(module_dir tools/k8s k8s.io/api) || exit 1
+    export sources=$root/k8s.io/${kubernetes##*/} TEST_SRCDIR=$root TEST_WORKSPACE=.
+    mkdir -p "$sources/staging/src/k8s.io"
+    ln -s "$api" "$sources/staging/src/k8s.io/api"
+    env -C "$kubernetes" cp -r --parents --no-preserve=mode test/integration cmd/kube-apiserver/app/testing "$sources" || exit 1
+    # A Go module has no file modes.
+    chmod +x "$sources/test/integration/client/testdata/exec-plugin.sh"
+fi
+# The tests would use any server that listens at this address, which by default is port 2379.
+export KUBE_INTEGRATION_ETCD_URL=http://127.0.0.1:0
+
+for package in "${packages[@]}"; do
+    PATH=$root/bin:$PATH TMPDIR=$root "tools/bin/k8s-$package-tests" -test.list . >"$root/listed" 2>"$root/errors" ||
+        { cat "$root/errors"; echo "$0: the tests of $package could not be listed"; exit 1; } >&2
+    sed -n "s/^Test/$package &/p" "$root/listed"
+done >"$root/chosen"
+part=.
+grep -E -e "$pattern" "$root/chosen" | grep -E "${short:+$part}" | run_all "${jobs:-2}"
+verdict "Kubernetes' own tests"
