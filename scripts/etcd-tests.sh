@@ -29,6 +29,10 @@ one() { # one SUITE TEST: runs a test in a directory of its own
     rm -rf "$dir"
 }
 
+# A robustness scenario fails if its clients achieve too few requests per second. If that is the only
+# complaint, the machine was busy. The checks report their findings from main_test.go.
+inconclusive() { grep -aq 'traffic.go:[0-9]*: Requiring minimal' "$1" && ! grep -aqE '^ *main_test.go:[0-9]+:|^panic' "$1"; }
+
 list() { # list SUITE: prints the names of its tests
     local binary=$PWD/tools/bin/$1-tests
     mkdir -p "$root/tests/$1"
@@ -61,7 +65,6 @@ if [ "$suites" = robustness ]; then
     part='Falsified|Issue|Size1|(EtcdTrafficDeleteLeases|KubernetesHighTraffic)_'
     # The log gets the members' output, and a failure leaves its history and their data beside it.
     export EXPECT_DEBUG=true RESULTS_DIR=$out/robustness
-    # A scenario fails if its clients achieve too few requests per second, so they run one by one.
     grep -E "${short:+$part}" "$root/chosen" | run_all "${jobs:-1}"
 else
     # These give a watch 150 ms while saturating all cores, so they run alone.

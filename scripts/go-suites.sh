@@ -3,8 +3,10 @@
 # and a network for each test, and the verdict.
 #
 # A script sets `suites` and `out` to its defaults and calls `read_options`, then `prepare`. It
-# defines `one GROUP TEST`, which calls `run_test`, pipes its tests into `run_all`, and ends with
-# `verdict`. A group is the set of tests in one test binary.
+# pipes its tests into `run_all`, and ends with `verdict`. A group is the set of tests in one binary.
+#
+# The script also defines two functions. `one GROUP TEST` calls `run_test`. `inconclusive LOG` tells
+# whether a test has failed only because the machine was slow. Such a test gets two more attempts.
 
 usage() { sed -n "s/^# \(${0##*/} \[.*\)/usage: \1/p" "scripts/${0##*/}" >&2; exit 2; }
 
@@ -52,7 +54,7 @@ prepare() {
         isolated="" jobs=1
     fi
     export root out isolated
-    export -f one run_test
+    export -f one inconclusive run_test
 }
 
 # module_dir OUR_MODULE MODULE[@VERSION]: downloads a module, and prints where its sources are.
@@ -63,7 +65,7 @@ module_dir() {
 
 # run_test GROUP TEST DIRECTORY SECONDS BINARY [FLAG...]: runs one test, and prints its line.
 run_test() {
-    local group=$1 test=$2 directory=$3 seconds=$4 log="$out/$1/${2//\//_}.log" tmp status line
+    local group=$1 test=$2 directory=$3 seconds=$4 log="$out/$1/${2//\//_}.log" tmp attempt status line
     shift 4
     tmp=$(mktemp -d -p "$root")
     mkdir -p "${log%/*}"
@@ -72,8 +74,12 @@ run_test() {
     # address besides 127.0.0.1.
     local network='ip link set lo up; ip address add 10.7.7.7/32 dev lo; ip route add default dev lo src 10.7.7.7'
     [ -z "$isolated" ] || run=(unshare --net --pid --fork --kill-child --mount-proc sh -c "$network"'; "$@"' sh "${run[@]}")
-    (cd "$directory" && TMPDIR=$tmp timeout ${isolated:+--foreground} -k 10 $((seconds + 30)) "${run[@]}") >"$log" 2>&1 </dev/null
-    status=$?
+    for attempt in 1 2 3; do
+        (cd "$directory" && TMPDIR=$tmp timeout ${isolated:+--foreground} -k 10 $((seconds + 30)) "${run[@]}") >"$log" 2>&1 </dev/null
+        status=$?
+        if [[ $status = 0 || $attempt = 3 ]] || ! inconclusive "$log"; then break; fi
+        echo "$group $test: the machine was too slow, trying again" >&2
+    done
     line=$(grep -aoE -m1 -e "--- [A-Z]+: $test .*" "$log") || line="--- FAIL: $test (it has ended early)"
     # A test binary makes further checks after its last test, for example for leaked goroutines.
     [[ $status = 0 || $line = "--- FAIL"* ]] || line="--- FAIL: $test (its process exited with $status)"

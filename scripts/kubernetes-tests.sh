@@ -26,6 +26,19 @@ one() { # one PACKAGE TEST
     PATH=$root/bin:$PATH run_test "$1" "$2" "$directory" 900 "$PWD/tools/bin/k8s-$1-tests"
 }
 
+# On a slow machine, a quick test can close its API server while that is still creating the default
+# roles. The API server then ends the whole process.
+inconclusive() {
+    grep -aq 'PostStartHook "rbac/bootstrap-roles" failed' "$1" && grep -aq 'storage_rbac.*connection refused' "$1" &&
+        ! grep -aq -e '--- FAIL' "$1"
+}
+
+copy_sources() { # copy_sources MODULE PATH...: makes a writable copy of a part, and prints where it is
+    local from to
+    from=$(module_dir tools/k8s "$1") && to=$root/$1@$(go -C tools/k8s list -m -f '{{.Version}}' "$1") &&
+        mkdir -p "$to" && env -C "$from" cp -r --parents --no-preserve=mode "${@:2}" "$to" && echo "$to"
+}
+
 suites="storage integration" out=target/kubernetes-tests
 read_options "$@"
 packages=() binaries=()
@@ -42,11 +55,12 @@ prepare "${binaries[@]}"
 if [[ $suites = *integration* ]]; then
     # The tests read and write files in Kubernetes' source tree. They find it from their working
     # directory, or from the module's name below the directory that Bazel's variables give.
-    kubernetes=$(module_dir tools/k8s k8s.io/kubernetes) && api=$(module_dir tools/k8s k8s.io/api) || exit 1
-    export sources=$root/k8s.io/${kubernetes##*/} TEST_SRCDIR=$root TEST_WORKSPACE=.
+    export sources TEST_SRCDIR=$root TEST_WORKSPACE=.
+    copy_sources k8s.io/apiextensions-apiserver pkg/cmd/server/testing >/dev/null &&
+        sources=$(copy_sources k8s.io/kubernetes test/integration cmd/kube-apiserver/app/testing) &&
+        api=$(module_dir tools/k8s k8s.io/api) || exit 1
     mkdir -p "$sources/staging/src/k8s.io"
     ln -s "$api" "$sources/staging/src/k8s.io/api"
-    env -C "$kubernetes" cp -r --parents --no-preserve=mode test/integration cmd/kube-apiserver/app/testing "$sources" || exit 1
     # A Go module has no file modes.
     chmod +x "$sources/test/integration/client/testdata/exec-plugin.sh"
 fi
