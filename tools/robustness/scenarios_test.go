@@ -9,6 +9,7 @@ import (
 	"errors"
 	"flag"
 	"fmt"
+	"os/exec"
 	"slices"
 	"strings"
 	"testing"
@@ -64,7 +65,7 @@ func TestScenario(t *testing.T) {
 			if scenario.Cluster.GoFailEnabled {
 				t.Skip("This scenario needs a failpoint.")
 			}
-			if scenario.Failpoint == failpoint.BlackholeUntilSnapshot {
+			if scenario.Failpoint == failpoint.BlackholeUntilSnapshot && isRusd(t) {
 				scenario.Failpoint = cutFromLeader{scenario.Failpoint}
 			}
 			cluster := launch(t, scenario)
@@ -73,11 +74,20 @@ func TestScenario(t *testing.T) {
 	}
 }
 
+func isRusd(t *testing.T) bool {
+	version, err := exec.Command(e2e.BinPath.Etcd, "--version").Output()
+	if err != nil {
+		t.Fatal(err)
+	}
+	return strings.Contains(string(version), "rusd")
+}
+
 // cutFromLeader makes a follower fall behind until it needs a snapshot, and checks that it gets one.
 //
 // etcd's fault only blocks that member's port, which does not stop rusd from replicating over the
 // connection that the member has opened. So this one blocks the leader's port as well. It also lasts
 // until the leader has noticed, because rusd keeps its log for a member that it believes reachable.
+// An etcd cluster keeps the original fault, as it commits nothing while its leader's port is blocked.
 type cutFromLeader struct{ failpoint.Failpoint }
 
 func (cutFromLeader) Inject(ctx context.Context, t *testing.T, _ *zap.Logger, cluster *e2e.EtcdProcessCluster, _ time.Time, _ identity.Provider) ([]report.ClientReport, error) {
