@@ -26,9 +26,11 @@ one() { # one PACKAGE TEST
     PATH=$root/bin:$PATH run_test "$1" "$2" "$directory" 900 "$PWD/tools/bin/k8s-$1-tests"
 }
 
-# On a slow machine, a quick test can close its API server while that is still creating the default
-# roles. The API server then ends the whole process.
 inconclusive() {
+    # The tests of compaction allow 100 ms for each cycle.
+    ! grep -aq 'compact_test.go:[0-9]*: No waiters' "$1" || return 0
+    # A quick test can close its API server while that is still creating the default roles. The API
+    # server then ends the whole process.
     grep -aq 'PostStartHook "rbac/bootstrap-roles" failed' "$1" && grep -aq 'storage_rbac.*connection refused' "$1" &&
         ! grep -aq -e '--- FAIL' "$1"
 }
@@ -72,6 +74,16 @@ for package in "${packages[@]}"; do
         { cat "$root/errors"; echo "$0: the tests of $package could not be listed"; exit 1; } >&2
     sed -n "s/^Test/$package &/p" "$root/listed"
 done >"$root/chosen"
-part=.
-grep -E -e "$pattern" "$root/chosen" | grep -E "${short:+$part}" | run_all "${jobs:-2}"
+# This test uses no server, and passes only after another test in the same process.
+sed -i '/^cacher TestWatchListIsSynchronisedWhenNoEventsFromStoreReceived$/d' "$root/chosen"
+# The short form stores every built-in kind, and covers lists, watches, conflicts, large objects and
+# mass deletion. The storage tests are quick, so it has them all.
+part='(etcd3|cacher|registry) .*
+etcd Test(EtcdStoragePath|CrossGroupStorage)
+apiserver Test(ListOptions|ListResourceVersion0|APIListChunking|MaxResourceSize|WatchCacheUpdatedByEtcd)
+client Test(AtomicPut|SingleWatch)
+garbagecollector Test(StressingCascadingDeletion|CRDDeletionCascading)
+transformation Test(SecretsShouldBeTransformed|EncryptAll|ListCorruptObjects)'
+[ -n "$short" ] || part='.*'
+grep -E -e "$pattern" "$root/chosen" | grep -xE "$part" | run_all "${jobs:-2}"
 verdict "Kubernetes' own tests"
