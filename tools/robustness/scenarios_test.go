@@ -86,7 +86,7 @@ func isRusd(t *testing.T) bool {
 //
 // etcd's fault only blocks that member's port, which does not stop rusd from replicating over the
 // connection that the member has opened. So this one blocks the leader's port as well. It also lasts
-// until the leader has noticed, because rusd keeps its log for a member that it believes reachable.
+// until the leader tries a snapshot, because rusd keeps its log until it has given up on the member.
 // An etcd cluster keeps the original fault, as it commits nothing while its leader's port is blocked.
 type cutFromLeader struct{ failpoint.Failpoint }
 
@@ -109,12 +109,10 @@ func (cutFromLeader) Inject(ctx context.Context, t *testing.T, _ *zap.Logger, cl
 	unblockLeader := block(leader)
 	lagged := failpoint.Blackhole(ctx, t, follower, cluster, true)
 	unblockFollower := block(follower)
-	noticed := awaitLine(leader, "peer became inactive")
-	// The leader purges its log in the background.
-	time.Sleep(time.Second)
+	purged := awaitLine(leader, "sending database snapshot")
 	unblockLeader()
 	unblockFollower()
-	return nil, errors.Join(lagged, noticed, awaitLine(follower, "received and saved database snapshot"))
+	return nil, errors.Join(lagged, purged, awaitLine(follower, "received and saved database snapshot"))
 }
 
 // launch starts the scenario's cluster, which is killed when the test ends.
@@ -150,6 +148,24 @@ func TestFalsifiedHistories(t *testing.T) {
 	if err := verdict(); err != nil {
 		t.Fatalf("The true history was rejected: %v", err)
 	}
+
+	// Revisions that have neither an answer nor an event are rare, so make a few.
+	var vague []report.ClientReport
+	for _, client := range reports {
+		ops := slices.Clone(client.KeyValue)
+		for i, op := range ops {
+			if revision := op.Output.(model.MaybeEtcdResponse).Revision; 20 <= revision && revision < 24 {
+				ops[i].Output = model.MaybeEtcdResponse{Error: "no answer"}
+			}
+		}
+		vague = append(vague, report.ClientReport{ClientID: client.ClientID, KeyValue: ops})
+	}
+	undo := falsify(&reports, vague)
+	if err := verdict(); err != nil {
+		t.Errorf("The true history was rejected without its watches and some of its answers: %v", err)
+	}
+	undo()
+
 	mustFail := func(lie, check string, undo func()) {
 		defer undo()
 		if err := verdict(); err == nil || !strings.HasPrefix(err.Error(), check) {
