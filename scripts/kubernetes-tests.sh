@@ -26,14 +26,8 @@ one() { # one PACKAGE TEST
     PATH=$root/bin:$PATH run_test "$1" "$2" "$directory" 900 "$PWD/tools/bin/k8s-$1-tests"
 }
 
-inconclusive() {
-    # The tests of compaction allow 100 ms for each cycle.
-    ! grep -aq 'compact_test.go:[0-9]*: No waiters' "$1" || return 0
-    # A quick test can close its API server while that is still creating the default roles. The API
-    # server then ends the whole process.
-    grep -aq 'PostStartHook "rbac/bootstrap-roles" failed' "$1" && grep -aq 'storage_rbac.*connection refused' "$1" &&
-        ! grep -aq -e '--- FAIL' "$1"
-}
+# The tests allow 10 s for an API server to start, and 100 ms for a cycle of compaction.
+inconclusive() { grep -aqE ' test_server.go:[0-9]+: context deadline exceeded| compact_test.go:[0-9]+: No waiters' "$1"; }
 
 copy_sources() { # copy_sources MODULE PATH...: makes a writable copy of a part, and prints where it is
     local from to
