@@ -65,7 +65,7 @@ module_dir() {
 
 # run_test GROUP TEST DIRECTORY SECONDS BINARY [FLAG...]: runs one test, and prints its line.
 run_test() {
-    local group=$1 test=$2 directory=$3 seconds=$4 log="$out/$1/${2//\//_}.log" tmp attempt status line
+    local group=$1 test=$2 directory=$3 seconds=$4 log="$out/$1/${2//\//_}.log" tmp attempt watcher status line
     shift 4
     tmp=$(mktemp -d -p "$root")
     mkdir -p "${log%/*}"
@@ -75,8 +75,18 @@ run_test() {
     local network='ip link set lo up; ip address add 10.7.7.7/32 dev lo; ip route add default dev lo src 10.7.7.7'
     [ -z "$isolated" ] || run=(unshare --net --pid --fork --kill-child --mount-proc sh -c "$network"'; "$@"' sh "${run[@]}")
     for attempt in 1 2 3; do
-        (cd "$directory" && TMPDIR=$tmp timeout ${isolated:+--foreground} -k 10 $((seconds + 30)) "${run[@]}") >"$log" 2>&1 </dev/null
+        # After a failure, Kubernetes' tests can spin for ten minutes, waiting for leaked goroutines.
+        : >"$log"
+        while sleep 5 && [ -d "$tmp" ]; do
+            if grep -aqx FAIL "$log"; then kill "$(<"$tmp/pid")"; break; fi
+        done >/dev/null 2>&1 &
+        watcher=$!
+        (
+            echo "$BASHPID" >"$tmp/pid"
+            cd "$directory" && TMPDIR=$tmp exec timeout ${isolated:+--foreground} -k 10 $((seconds + 30)) "${run[@]}"
+        ) >"$log" 2>&1 </dev/null
         status=$?
+        kill "$watcher" 2>/dev/null
         if [[ $status = 0 || $attempt = 3 ]] || ! inconclusive "$log"; then break; fi
         echo "$group $test: the machine was too slow, trying again" >&2
     done
