@@ -79,5 +79,9 @@ client Test(AtomicPut|SingleWatch)
 garbagecollector Test(StressingCascadingDeletion|CRDDeletionCascading)
 transformation Test(SecretsShouldBeTransformed|EncryptAll|ListCorruptObjects)'
 [ -n "$short" ] || part='.*'
-grep -E -e "$pattern" "$root/chosen" | grep -xE "$part" | run_all "${jobs:-2}"
+chosen() { grep -E -e "$pattern" "$root/chosen" | grep -xE "$part"; }
+# This one makes thousands of conflicting writes within one request timeout, so it runs alone.
+timed='^apiserver TestPatchConflicts$'
+chosen | grep -v "$timed" | run_all "${jobs:-2}"
+chosen | grep "$timed" | run_all 1
 verdict "Kubernetes' own tests"
