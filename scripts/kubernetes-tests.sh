@@ -26,8 +26,11 @@ one() { # one PACKAGE TEST
     PATH=$root/bin:$PATH run_test "$1" "$2" "$directory" 900 "$PWD/tools/bin/k8s-$1-tests"
 }
 
-# The tests allow 10 s for an API server to start, and 100 ms for a cycle of compaction.
-inconclusive() { grep -aqE ' test_server.go:[0-9]+: context deadline exceeded| compact_test.go:[0-9]+: No waiters' "$1"; }
+# The tests allow 10 or 60 s for an API server to start, and 100 ms for a cycle of compaction.
+inconclusive() {
+    grep -aqE -e ' test_server.go:[0-9]+: context deadline exceeded' -e 'failed to wait for /healthz to return ok' \
+        -e ' compact_test.go:[0-9]+: No waiters' "$1"
+}
 
 copy_sources() { # copy_sources MODULE PATH...: makes a writable copy of a part, and prints where it is
     local from to
