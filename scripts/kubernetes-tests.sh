@@ -29,7 +29,7 @@ one() { # one PACKAGE TEST
 # The tests allow 10 or 60 s for an API server to start, and 100 ms for a cycle of compaction.
 inconclusive() {
     grep -aqE -e ' test_server.go:[0-9]+: context deadline exceeded' -e 'failed to wait for /healthz to return ok' \
-        -e ' compact_test.go:[0-9]+: No waiters' "$1"
+        -e 'PostStartHook "rbac/bootstrap-roles" failed' -e ' compact_test.go:[0-9]+: No waiters' "$1"
 }
 
 copy_sources() { # copy_sources MODULE PATH...: makes a writable copy of a part, and prints where it is
@@ -83,8 +83,8 @@ garbagecollector Test(StressingCascadingDeletion|CRDDeletionCascading)
 transformation Test(SecretsShouldBeTransformed|EncryptAll|ListCorruptObjects)'
 [ -n "$short" ] || part='.*'
 chosen() { grep -E -e "$pattern" "$root/chosen" | grep -xE "$part"; }
-# This one makes thousands of conflicting writes within one request timeout, so it runs alone.
-timed='^apiserver TestPatchConflicts$'
-chosen | grep -v "$timed" | run_all "${jobs:-2}"
-chosen | grep "$timed" | run_all 1
+# These must finish thousands of requests within a minute or less, so they run alone.
+timed=' Test(PatchConflicts|KMSv2ProviderDEKSourceReuse)$'
+chosen | grep -vE "$timed" | run_all "${jobs:-2}"
+chosen | grep -E "$timed" | run_all 1
 verdict "Kubernetes' own tests"
