@@ -96,6 +96,7 @@ jobs:
           path: |
             target/check/*.log
             target/etcd-tests
+            target/kubernetes-tests
             target/fuzz
             target/sim
             target/release/rusd
