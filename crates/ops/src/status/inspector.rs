@@ -244,3 +244,18 @@ fn without_errno(error: &io::Error) -> String {
     let text = error.to_string();
     if text.contains(" (os error ") { rusd_sys::os_error_text(error) } else { text }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_system_errors_are_reworded() {
+        let missing = std::fs::File::open("").unwrap_err();
+        assert_eq!(without_errno(&missing), "no such file or directory");
+        // Other layers pass a system error on as text.
+        let wrapped = io::Error::other(missing.to_string());
+        assert_eq!(without_errno(&wrapped), "no such file or directory");
+        assert_eq!(without_errno(&io::Error::other("TLS is required")), "TLS is required");
+    }
+}

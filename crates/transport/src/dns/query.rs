@@ -55,6 +55,7 @@ async fn query_kinds(settings: &ResolvConf, name: &str, kinds: &[TYPE]) -> Vec<O
 /// Queries the servers in turn. If one says that there is no such record, that is final.
 async fn query_servers(settings: &ResolvConf, name: &str, kind: TYPE) -> Outcome {
     let count = settings.servers.len();
+    assert!(count > 0, "without a name server in the file, the local one is used");
     let first = if settings.rotate { rand::random_range(0..count) } else { 0 };
     let mut last = (settings.servers[first], Failure::NoSuchHost);
     for server in settings.servers.iter().cycle().skip(first).take(settings.attempts * count) {
