@@ -33,7 +33,9 @@ fn addresses_in(text: &str, name: &str) -> Vec<SocketAddr> {
 
 fn names_in(text: &str, address: IpAddr) -> Vec<String> {
     let matching = entries(text).filter(|(known, _)| known.parse() == Ok(address));
-    matching.flat_map(|(_, names)| names.map(str::to_owned)).collect()
+    matching
+        .flat_map(|(_, names)| names.map(|name| name.trim_end_matches('.').to_owned()))
+        .collect()
 }
 
 #[cfg(test)]
@@ -48,5 +50,6 @@ mod tests {
         assert_eq!(found("A.test."), "[10.0.0.1:0, [::1]:0]");
         assert_eq!(found("c.test"), "[]");
         assert_eq!(names_in(text, [10, 0, 0, 1].into()), ["b.test", "a.Test"]);
+        assert_eq!(names_in(text, std::net::Ipv6Addr::LOCALHOST.into()), ["a.test"]);
     }
 }

@@ -10,6 +10,9 @@ const HEADER_BYTES: usize = 12;
 /// Without the trailing dot.
 const MAX_NAME_BYTES: usize = 253;
 const MAX_LABEL_BYTES: usize = 63;
+/// Allows responses of 1,232 bytes over UDP instead of 512, as Go does (EDNS, RFC 6891). Some
+/// networks block DNS over TCP.
+const OPT_RECORD: [u8; 11] = [0, 0, 41, 0x04, 0xd0, 0, 0, 0, 0, 0, 0];
 
 /// An encoded query with one question.
 pub struct Query {
@@ -67,7 +70,15 @@ impl Query {
             CLASS::IN.into(),
             false,
         ));
-        packet.build_bytes_vec().ok().map(|bytes| Self { bytes, kind })
+        let mut bytes = packet.build_bytes_vec().ok()?;
+        // The header ends with the number of additional records.
+        bytes[HEADER_BYTES - 1] = 1;
+        bytes.extend(OPT_RECORD);
+        Some(Self { bytes, kind })
+    }
+
+    fn question(&self) -> &[u8] {
+        &self.bytes[HEADER_BYTES..self.bytes.len() - OPT_RECORD.len()]
     }
 
     /// The message to send.
@@ -86,10 +97,9 @@ impl Query {
         }
         // A server that cannot parse the question may omit it.
         let questions = header_buffer::questions(response).ok()?;
+        let asked = self.question();
         if questions != 0
-            && !response
-                .get(HEADER_BYTES..self.bytes.len())?
-                .eq_ignore_ascii_case(&self.bytes[HEADER_BYTES..])
+            && !response[HEADER_BYTES..].get(..asked.len())?.eq_ignore_ascii_case(asked)
         {
             return None;
         }
@@ -102,8 +112,8 @@ impl Query {
         let mut answers_only = response.to_vec();
         answers_only[8..HEADER_BYTES].fill(0);
         Some(match header_buffer::rcode(response).ok()? {
+            _ if questions != 1 => Reply::Misbehaving,
             RCODE::NameError => Reply::NoSuchHost,
-            RCODE::NoError if questions != 1 => Reply::Misbehaving,
             RCODE::NoError if has(PacketFlag::TRUNCATION) => Reply::Truncated,
             RCODE::NoError if is_referral => Reply::Misbehaving,
             RCODE::NoError => Packet::parse(&answers_only).map_or(Reply::Misbehaving, |packet| {
@@ -143,8 +153,8 @@ mod tests {
 
     /// A response for `_x._tcp.test`: an alias and two SRV records, with compressed names.
     fn response(query: &Query) -> Vec<u8> {
-        let mut response = query.bytes().to_vec();
-        response[2..8].copy_from_slice(&[0x81, 0x80, 0, 1, 0, 3]);
+        let header = [0, 7, 0x81, 0x80, 0, 1, 0, 3, 0, 0, 0, 0];
+        let mut response = [&header, query.question()].concat();
         response.extend([0xc0, 12, 0, 5, 0, 1, 0, 0, 0, 9, 0, 2, 0xc0, 20]);
         response.extend([
             0xc0, 12, 0, 33, 0, 1, 0, 0, 0, 9, 0, 10, 0, 1, 0, 2, 9, 0x4c, 1, b'a', 0xc0, 20,
@@ -158,7 +168,8 @@ mod tests {
         let query = Query::new(7, "_x._tcp.test", TYPE::SRV).expect("a name");
         assert_eq!(
             query.bytes(),
-            b"\0\x07\x01\0\0\x01\0\0\0\0\0\0\x02_x\x04_tcp\x04test\0\0\x21\0\x01"
+            b"\0\x07\x01\0\0\x01\0\0\0\0\0\x01\x02_x\x04_tcp\x04test\0\0\x21\0\x01\
+              \0\0\x29\x04\xd0\0\0\0\0\0\0"
         );
         let expected = Server { host: "a.test.".into(), port: 2380, priority: 1, weight: 2 };
         let expected = Some(Reply::Records(vec![Record::Server(expected)]));
@@ -180,6 +191,14 @@ mod tests {
         let mut uppercase = good.clone();
         uppercase[12..25].make_ascii_uppercase();
         assert!(query.reply(&uppercase).is_some(), "names are case-insensitive");
+    }
+
+    #[test]
+    fn a_denial_without_the_question_is_not_final() {
+        let query = Query::new(7, "a.test", TYPE::A).expect("a name");
+        let denial = |questions| [0, 7, 0x81, 0x83, 0, questions, 0, 0, 0, 0, 0, 0];
+        assert_eq!(query.reply(&denial(0)), Some(Reply::Misbehaving));
+        assert_eq!(query.reply(&[&denial(1), query.question()].concat()), Some(Reply::NoSuchHost));
     }
 
     #[test]

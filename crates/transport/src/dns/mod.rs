@@ -96,10 +96,19 @@ impl From<LookupError> for io::Error {
 /// There is no such record, or no DNS server responds.
 pub async fn servers(service: &str, domain: &str) -> Result<Vec<Server>, LookupError> {
     let name = format!("_{service}._tcp.{domain}");
-    let records = query::search(&ResolvConf::load(), &name, &[TYPE::SRV]).await?;
+    let records = search(&name, TYPE::SRV).await?;
     let mut found: Vec<Server> = records.into_iter().filter_map(Record::server).collect();
     found.sort_by_key(|server| server.priority);
     Ok(found)
+}
+
+async fn search(name: &str, kind: TYPE) -> Result<Vec<Record>, LookupError> {
+    let settings = tokio::task::spawn_blocking(ResolvConf::load).await;
+    query::search(&settings.map_err(|_| interrupted(name))?, name, &[kind]).await
+}
+
+fn interrupted(name: &str) -> LookupError {
+    LookupError::new(name, io::Error::from(io::ErrorKind::Interrupted))
 }
 
 /// Returns the addresses of a host, the preferred one first. The lookup goes on if the caller gives
@@ -140,8 +149,7 @@ async fn shared_lookup(host: &str) -> Result<Vec<SocketAddr>, LookupError> {
         let host = host.to_owned();
         tokio::task::spawn_blocking(move || reply.send(lookup(&host)));
     };
-    let interrupted = || LookupError::new(host, io::Error::from(io::ErrorKind::Interrupted));
-    HOST_LOOKUPS.get(host.to_owned(), start).await.ok_or_else(interrupted)?
+    HOST_LOOKUPS.get(host.to_owned(), start).await.ok_or_else(|| interrupted(host))?
 }
 
 /// Blocks until it has at least one address, or an error.
@@ -168,7 +176,7 @@ pub async fn names(address: IpAddr) -> Vec<String> {
     if let Some(known) = in_file.ok().filter(|known| !known.is_empty()) {
         return known;
     }
-    let found = query::search(&ResolvConf::load(), &reverse_name(address), &[TYPE::PTR]).await;
+    let found = search(&reverse_name(address), TYPE::PTR).await;
     let servers = found.into_iter().flatten().filter_map(Record::server);
     servers.map(|server| server.host.trim_end_matches('.').to_owned()).collect()
 }
