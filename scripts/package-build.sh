@@ -98,7 +98,6 @@ for arch in "${archs[@]}"; do
         # Rust's own lld merges identical functions, which generic code has many of.
         link=(-- -C "link-arg=-B$sysroot/lib/rustlib/$host/bin/gcc-ld" -C "link-args=-fuse-ld=lld -Wl,--icf=all")
     fi
-    if sha=$(git rev-parse --short=9 HEAD 2>/dev/null); then export RUSD_GIT_SHA=$sha; fi
     out=${PACKAGE_DIR:-$PWD/target/package}/$arch
     mkdir -p "$out"
     built=${CARGO_TARGET_DIR:-target}/$target/shipped/rusd
