@@ -48,12 +48,13 @@ trap 'rm -rf "$results"' EXIT
 # Each job gets a process group, so that an interruption reaches all that it has started.
 set -m
 # shellcheck disable=SC2046 # One argument for each group.
-trap 'kill -TERM -- $(jobs -p | sed "s/^/-/") 2>/dev/null; wait; exit 130' INT TERM HUP
+trap 'kill -TERM -- $(jobs -p | sed "s/^/-/") 2>/dev/null; wait 2>/dev/null; exit 130' INT TERM HUP
 
 # The hash of all files that git does not ignore, committed or not.
 files_hash() {
-    cp "$(git rev-parse --git-path index)" "$results/index"
-    GIT_INDEX_FILE=$results/index git add --all && GIT_INDEX_FILE=$results/index git write-tree
+    local index=$results/index.$BASHPID
+    cp "$(git rev-parse --git-path index)" "$index"
+    GIT_INDEX_FILE=$index git add --all && GIT_INDEX_FILE=$index git write-tree
 }
 commit=$(git describe --always --dirty --abbrev=12 2>/dev/null)
 files=""
@@ -76,7 +77,7 @@ record() { # record SUITE RESULT SECONDS
     echo "$2 $3" >"$results/$1"
     echo "=== $1: $2 after $3 s"
     [[ $2 = passed || $jobs = 1 ]] || tail -n 30 "$out/$1.log"
-    [[ $2 != passed || $is_whole = 0 ]] || echo "$2 $3 (earlier)" >"$kept/$1"
+    [[ $2 != passed || $is_whole = 0 || $(files_hash) != "$files" ]] || echo "$2 $3 (earlier)" >"$kept/$1"
 }
 build() { # build SUITE
     ! declare -F "build_${1//-/_}" >/dev/null || logged "$1" "build_${1//-/_}" || { record "$1" FAILED 0 && false; }
@@ -158,7 +159,6 @@ row='| %-15s | %-7s | %17s |\n'
 echo
 if [[ $is_whole = 1 && $(files_hash) != "$files" ]]; then
     echo "The files have changed during the check, so its results do not count."
-    rm -rf "$kept"
     failed=$((failed + 1))
 fi
 echo "$passed passed, $failed failed"

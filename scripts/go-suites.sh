@@ -46,7 +46,7 @@ prepare() {
     trap 'exit 130' INT TERM
     mkdir "$root/bin"
     cp "$(realpath "$bin")" "$root/bin/etcd" || exit 1
-    : >"$root/results"
+    touch "$root/asked" "$root/results"
 
     if unshare --net --pid --fork --kill-child --mount-proc true 2>/dev/null && command -v ip >/dev/null; then
         isolated=1
@@ -100,7 +100,7 @@ run_test() {
 }
 
 # run_all JOBS: runs the tests on standard input, which has a line "GROUP TEST" for each.
-run_all() { xargs -r -P "$1" -n 2 bash -c 'one "$@"' one | tee -a "$root/results"; }
+run_all() { tee -a "$root/asked" | xargs -r -P "$1" -n 2 bash -c 'one "$@"' one | tee -a "$root/results"; }
 
 # verdict HEADING: prints the totals, and succeeds if tests have run and none has failed. Failures of
 # the tests in the first column of a table under that heading of docs/testing.md do not count.
@@ -108,7 +108,7 @@ verdict() {
     local expected
     # shellcheck disable=SC2016 # The backticks are Markdown.
     expected=$(sed -n "/^## $1\$/,/^## /s/^| \(\`Test[^|]*\).*/\1/p" docs/testing.md | grep -oE '`Test[A-Za-z0-9_/]+`' | tr '`\n' ' ')
-    sort -s -k1,1 "$root/results" | awk -v expected=" $expected " '
+    sort -s -k1,1 "$root/results" | awk -v expected=" $expected " -v asked="$(wc -l <"$root/asked")" '
         !seen[$1]++ { groups[++n] = $1 }
         $2 == "FAIL:" && index(expected, " " $3 " ") { $2 = "EXPECTED:" }
         $2 == "FAIL:" { print "not among the expected failures:", $1, $3 }
@@ -120,6 +120,7 @@ verdict() {
                     g, count[g, "PASS:"], count[g, "FAIL:"], count[g, "EXPECTED:"], count[g, "SKIP:"]
             }
             if (!n) print "no test has run"
+            if (NR < asked) { print asked - NR, "tests have no result"; total["FAIL:"] += asked - NR }
             printf "%d passed, %d failed\n", total["PASS:"], total["FAIL:"]
             exit total["FAIL:"] || !(total["PASS:"] + total["EXPECTED:"])
         }'

@@ -69,6 +69,13 @@ run_all() { # run_all COMMAND...: runs each, also after a failure
     return $code
 }
 
+# For suites that do not reserve their ports. Only root gets a network of its own.
+with_own_ports() {
+    local isolated=(unshare --net sh -c 'ip link set lo up && exec "$@"' sh)
+    "${isolated[@]}" true 2>/dev/null || isolated=()
+    "${isolated[@]}" "$@"
+}
+
 run_lint() { make -k verify book; }
 
 build_quick() { cargo_test --no-run; }
@@ -125,12 +132,7 @@ run_upgrade() {
 }
 
 build_acceptance() { tools/build.sh etcdctl grpcurl; }
-run_acceptance() {
-    # It uses the default ports, which other suites may want too.
-    local isolated=(unshare --net sh -c 'ip link set lo up && exec "$@"' sh)
-    "${isolated[@]}" true 2>/dev/null || isolated=()
-    "${isolated[@]}" scripts/multi-node-test.sh
-}
+run_acceptance() { with_own_ports scripts/multi-node-test.sh; }
 
 build_operations() { tools/build.sh etcdutl etcd etcdctl throttle && tools/minio.sh; }
 run_operations() { scripts/operations-test.sh; }
@@ -138,7 +140,7 @@ run_operations() { scripts/operations-test.sh; }
 run_ui() { scripts/ui-test.sh; }
 
 build_bench() { tools/build.sh etcd etcdctl etcdutl bench; }
-run_bench() { run_all "CGO_ENABLED=0 go -C tools/bench test -trimpath -count=1 ./..." 'tools/bin/bench -smoke -rusd "$RUSD_BIN"'; }
+run_bench() { run_all "CGO_ENABLED=0 go -C tools/bench test -trimpath -count=1 ./..." 'with_own_ports tools/bin/bench -smoke -rusd "$RUSD_BIN"'; }
 
 build_envelope() { tools/build.sh etcd envelope; }
 run_envelope() {
@@ -148,7 +150,7 @@ run_envelope() {
 }
 
 build_k8s() { tools/build.sh etcdctl kube-apiserver kube-controller-manager kubectl k8swalk; }
-run_k8s() { if is_long; then scripts/k8s-test.sh; else scripts/k8s-test.sh --members 3; fi; }
+run_k8s() { with_own_ports scripts/k8s-test.sh ${short:+--members 3}; }
 
 build_k8s_integration() { scripts/kubernetes-tests.sh --suite integration --build; }
 run_k8s_integration() { scripts/kubernetes-tests.sh --suite integration ${short:+"$short"}; }

@@ -142,7 +142,8 @@ fn run_drawn(seed: u64, time: Duration) -> Report {
     if random.random_bool(0.4) {
         spec = spec.disks(400);
     }
-    if random.random_bool(0.7) {
+    // The shim needs the debug binary, so a static one would otherwise get few runs.
+    if random.random_bool(if rusd_testkit::is_static(&rusd_testkit::rusd()) { 0.3 } else { 0.7 }) {
         spec = spec.shim();
     }
     if changes {
