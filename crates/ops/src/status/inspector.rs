@@ -251,7 +251,7 @@ mod tests {
 
     #[test]
     fn only_system_errors_are_reworded() {
-        let missing = std::fs::File::open("").unwrap_err();
+        let missing = std::fs::File::open("").expect_err("no file has that name");
         assert_eq!(without_errno(&missing), "no such file or directory");
         // Other layers pass a system error on as text.
         let wrapped = io::Error::other(missing.to_string());

@@ -162,11 +162,12 @@ mod tests {
         }
     }
 
-    /// The query with these flags, and one record `0 0 2380 a.` if it is pending for.
+    /// The query's question with these flags, and with `record` the answer `0 0 2380 a.`.
     fn response(query: &[u8], flags: [u8; 2], record: bool) -> Vec<u8> {
-        let mut response = query.to_vec();
+        // This server does not know EDNS, so it leaves out the last record.
+        let mut response = query[..query.len() - 11].to_vec();
         response[2..4].copy_from_slice(&flags);
-        response[7] = record.into();
+        (response[7], response[11]) = (record.into(), 0);
         if record {
             response
                 .extend([0xc0, 12, 0, 33, 0, 1, 0, 0, 0, 9, 0, 9, 0, 0, 0, 0, 9, 0x4c, 1, b'a', 0]);
