@@ -190,7 +190,8 @@ async fn other_signals_are_ignored() {
         libc::SIGPWR,
     ];
     for signal in signals.into_iter().chain([
-        libc::SIGRTMIN(),
+        // musl reserves the first real-time signal, and that one ends etcd too.
+        libc::SIGRTMIN() + 1,
         libc::SIGRTMAX(),
         libc::SIGWINCH,
         libc::SIGURG,
