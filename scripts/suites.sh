@@ -16,11 +16,10 @@ table='
 lint            check build  source formatting, lints, rustdoc and the links of the manual
 sim             check idle   source simulated clusters under faults
 unit            check shared source unit tests, models, and crashes and damage of the store
-beside-etcd     check shared binary responses, output and files against etcd; migration; rusd copy
 clusters        check shared binary operations, backups, and the Go and Rust clients
+beside-etcd     check shared binary responses, output and files against etcd; migration; rusd copy
 faults          check shared binary network, disk and clock faults, with a linearizability check
 k8s             check shared binary a real kube-apiserver and controller-manager, while members are killed
-k8s-integration check shared binary the integration tests of Kubernetes
 k8s-storage     check shared binary the storage tests of Kubernetes
 member          check shared binary one process: flags, security, bad input, full disks
 operations      check shared binary every command in the manual, on an aged cluster
@@ -29,6 +28,7 @@ ui              check shared binary the web UI in a browser
 upgrade         check shared binary a rolling upgrade and rollback under load
 acceptance      check shared binary the acceptance plan, T0 to T14
 bench           check shared binary the benchmark program, with a few operations of each kind
+k8s-integration check alone  binary the integration tests of Kubernetes
 robustness      check alone  binary the robustness tests of etcd
 etcd-tests      check alone  binary the end-to-end tests of etcd
 envelope        check alone  binary slow networks, disks and CPUs, beside etcd
