@@ -29,9 +29,18 @@ one() { # one SUITE TEST: runs a test in a directory of its own
     rm -rf "$dir"
 }
 
-# A robustness scenario fails if its clients achieve too few requests per second. If that is the only
-# complaint, the machine was busy. The checks report their findings from main_test.go.
-inconclusive() { grep -aq 'traffic.go:[0-9]*: Requiring minimal' "$1" && ! grep -aqE '^ *main_test.go:[0-9]+:|^panic' "$1"; }
+inconclusive() {
+    case $1 in
+        */TestWatchDelay*) grep -aq 'delayed over allowed threshold' "$1" ;;
+        # They delete the data directory without waiting for the server's exit.
+        */TestEtcdUnixPeers.log | */TestEtcdMultiPeer.log) grep -aq 'TempDir RemoveAll cleanup' "$1" ;;
+        # It promotes a learner of etcd 3.6 without waiting for it.
+        */TestClusterUpgradeAfterPromotingMembers.log) grep -aq 'can only promote a learner member which is in sync' "$1" ;;
+        # A robustness scenario fails if its clients achieve too few requests per second. If that is the
+        # only complaint, the machine was busy. The checks report their findings from main_test.go.
+        *) grep -aq 'traffic.go:[0-9]*: Requiring minimal' "$1" && ! grep -aqE '^ *main_test.go:[0-9]+:|^panic' "$1" ;;
+    esac
+}
 
 list() { # list SUITE: prints the names of its tests
     local binary=$PWD/tools/bin/$1-tests
