@@ -19,9 +19,10 @@ pub fn respond(names: &Names, server: SocketAddrV4, query: &[u8]) -> Option<Vec<
     let hosts = names.records.get(&labels.join("."));
     let is_for_ipv4 = rest[1..3] == TYPE_A.to_be_bytes();
     let found = hosts.filter(|_| is_for_ipv4).map_or(&[][..], Vec::as_slice);
-    let mut response = query.to_vec();
+    // The question ends with a zero byte, its type and its class. An EDNS record may follow it.
+    let mut response = query[..query.len() - rest.len() + 5].to_vec();
     response[2..4].copy_from_slice(&[0x81, 0x80 | if hosts.is_none() { NO_SUCH_NAME } else { 0 }]);
-    response[7] = found.len() as u8;
+    (response[7], response[11]) = (found.len() as u8, 0);
     for host in found {
         // The name of the question, the type A, the class IN, a TTL of 0, and four bytes of data.
         response.extend([0xc0, HEADER_BYTES as u8, 0, 1, 0, 1, 0, 0, 0, 0, 0, 4]);
