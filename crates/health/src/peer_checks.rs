@@ -50,16 +50,21 @@ pub fn unready(context: &CheckContext<'_>) -> Vec<Finding> {
 /// Explains a missing leader, if the running voters are a quorum only with a new member.
 pub fn waits_for_all_voters(context: &CheckContext<'_>) -> Option<Finding> {
     let members = &context.cluster.members;
-    let missing: Vec<&Member> =
-        members.iter().filter(|it| it.is_voter && !it.is_running()).collect();
-    if missing.is_empty() || !members.iter().any(|member| member.needs_all_voters) {
+    let waiting: Vec<&Member> = members.iter().filter(|member| member.needs_all_voters).collect();
+    // A voter may respond to this command, and still be cut off from the others.
+    let is_missing = |voter: &&Member| {
+        let is_cut_off = waiting.iter().any(|member| member.unreachable_peers.contains(&voter.id));
+        voter.is_voter && (!voter.is_running() || is_cut_off)
+    };
+    let missing: Vec<&Member> = members.iter().filter(is_missing).collect();
+    if missing.is_empty() || waiting.is_empty() {
         return None;
     }
     let text = format!(
         "No leader: the election waits for all voters, and {0} cannot be reached. The quorum needs \
-         a new member, whose vote could lose writes that only {0} has. Start {0}. Only if that is \
-         lost for good, stop the new member, and start the member with the newest data with \
-         --force-new-cluster, once.",
+         a new member, whose vote could lose writes that only {0} has. Start {0}, or repair its \
+         links. Only if it is lost for good, stop the new member, and start the member with the \
+         newest data with --force-new-cluster, once.",
         names(&missing).join(", ")
     );
     Some(Finding { name: "waits_for_all_voters", members: names(&missing), text, next: Vec::new() })

@@ -60,6 +60,19 @@ fn healthy_cluster_has_no_findings() {
 }
 
 #[test]
+fn an_election_waits_for_a_voter_that_is_down_or_cut_off() {
+    for role in [Role::Down, Role::Follower] {
+        let found = found(|cluster| {
+            cluster.has_quorum = false;
+            cluster.members[0] = member("a", role);
+            cluster.members[2].needs_all_voters = true;
+            cluster.members[2].unreachable_peers = vec!["a1".into()];
+        });
+        assert!(found.contains(&("waits_for_all_voters", "a".into())), "{role:?}: {found:?}");
+    }
+}
+
+#[test]
 fn each_fault_has_a_named_finding() {
     let alarm = |name: &str, of: &str| Alarm { name: name.into(), member_id: of.into() };
     type Change<'a> = &'a dyn Fn(&mut Cluster);
