@@ -191,7 +191,7 @@ async fn other_signals_are_ignored() {
     ];
     for signal in signals.into_iter().chain([
         // musl reserves the first real-time signal, and that one ends etcd too.
-        libc::SIGRTMIN() + 1,
+        libc::SIGRTMIN() + i32::from(rusd_testkit::is_static(&rusd_testkit::rusd())),
         libc::SIGRTMAX(),
         libc::SIGWINCH,
         libc::SIGURG,
