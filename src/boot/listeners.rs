@@ -46,6 +46,8 @@ impl WaitingPort {
             let accepts_plaintext = port.accepts_plaintext();
             let accepts_tls = port.accepts_tls();
             let listener = open(port)?;
+            // A connection that arrives now may be served later.
+            let listener = if kind == ConnKind::Client { listener.for_clients() } else { listener };
             let served = CancellationToken::new();
             front.spawn(startup::serve(listener.clone(), kind, startup.clone(), served.clone()));
             Ok(Self {
@@ -114,9 +116,10 @@ impl Listeners {
         }
         for port in client_http {
             port.log_serving("http");
-            self.spawn(serve::serve_http(
+            self.spawn(serve::serve_http_with_stream_limit(
                 port.listener,
                 pages.clone(),
+                front.max_concurrent_streams(),
                 self.options(ConnKind::Client),
             ));
         }

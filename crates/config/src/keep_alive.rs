@@ -11,7 +11,7 @@ const MIN_INTERVAL: Duration = Duration::from_secs(1);
 pub struct KeepAlive {
     /// Idle time after which a client is pinged.
     pub interval: Duration,
-    /// A client that doesn't acknowledge a ping, or accepts no data, for this long is disconnected.
+    /// A client that doesn't acknowledge a ping for this long is disconnected.
     pub timeout: Duration,
     /// Minimum interval between pings from a client with open RPCs.
     pub min_ping_interval: Duration,

@@ -74,5 +74,6 @@ pub const MAX_PENDING_RESET_STREAMS: usize = 20_000;
 /// so any limit would be reached after some weeks.
 pub const MAX_ERROR_RESETS: Option<usize> = None;
 
-/// Maximum number of concurrent requests on a peer connection or an HTTP-only one. Others wait.
+/// Maximum number of concurrent requests on a connection to a peer port or a metrics port. Others
+/// wait.
 pub const MAX_CONCURRENT_STREAMS: u32 = 250;

@@ -27,8 +27,10 @@ use url::Url;
 const BACKLOG: i32 = 4096;
 /// Interval between TCP keep-alive probes of an idle connection, as in Go.
 const TCP_KEEPALIVE_INTERVAL: Duration = Duration::from_secs(15);
-/// A connection that accepts no data for this long is dead, or its client has stopped reading, so
-/// the kernel closes it. [`Listener::with_user_timeout`] overrides this.
+/// The same on a client port, as in etcd. Linux gives up after nine probes.
+const CLIENT_KEEPALIVE_INTERVAL: Duration = Duration::from_secs(30);
+/// A connection that accepts no data for this long is dead, so the kernel closes it. That does not
+/// apply to clients: see [`Listener::for_clients`].
 const TCP_USER_TIMEOUT: Duration = Duration::from_secs(20);
 /// Delay after `accept` has failed for lack of file descriptors or memory.
 const ACCEPT_RETRY_DELAY: Duration = Duration::from_secs(1);
@@ -134,7 +136,7 @@ impl Port {
             returned: Arc::new(Mutex::new(returned)),
             plain: self.plain,
             acceptor: self.acceptor,
-            user_timeout: TCP_USER_TIMEOUT,
+            serves_clients: false,
         })
     }
 }
@@ -210,7 +212,7 @@ pub struct Listener {
     returned: Arc<Mutex<mpsc::Receiver<Stream>>>,
     plain: bool,
     acceptor: Option<Arc<Acceptor>>,
-    user_timeout: Duration,
+    serves_clients: bool,
 }
 
 #[derive(Debug)]
@@ -220,10 +222,11 @@ enum AsyncSocket {
 }
 
 impl Listener {
-    /// Sets how long a connection may accept no data before the kernel closes it. etcd's keep-alive
-    /// timeout sets this too.
-    pub fn with_user_timeout(self, user_timeout: Duration) -> Self {
-        Self { user_timeout, ..self }
+    /// Lets connections survive an outage for as long as the kernel retries, as etcd's do. That is
+    /// minutes. If this side gave up sooner, the outage would swallow its reset, and a client that
+    /// only waits for watch events would never learn that its connection has ended.
+    pub fn for_clients(self) -> Self {
+        Self { serves_clients: true, ..self }
     }
 
     /// Returns the next connection: a new one, or one that was sent to [`Self::returns`].
@@ -251,7 +254,7 @@ impl Listener {
                 AsyncSocket::Tcp(port) => port.accept().await.map(|(stream, from)| {
                     // A dual-stack socket reports IPv4 clients as `::ffff:a.b.c.d`.
                     let from = SocketAddr::new(from.ip().to_canonical(), from.port());
-                    (configure_socket(stream, self.user_timeout), Address::Tcp(from))
+                    (configure_socket(stream, self.serves_clients), Address::Tcp(from))
                 }),
                 AsyncSocket::Unix(port) => {
                     port.accept().await.map(|(stream, _)| (Socket::Unix(stream), Address::Unix))
@@ -283,14 +286,14 @@ fn is_connection_error(error: &io::Error) -> bool {
 
 /// Disables Nagle's algorithm, and enables keep-alive so that the connection doesn't outlive a
 /// vanished client.
-fn configure_socket(stream: TcpStream, user_timeout: Duration) -> Socket {
+fn configure_socket(stream: TcpStream, is_client: bool) -> Socket {
     let socket = SockRef::from(&stream);
-    let probes =
-        TcpKeepalive::new().with_time(TCP_KEEPALIVE_INTERVAL).with_interval(TCP_KEEPALIVE_INTERVAL);
-    let set = stream
-        .set_nodelay(true)
-        .and_then(|()| socket.set_tcp_keepalive(&probes))
-        .and_then(|()| rusd_sys::system().set_stall_timeout(stream.as_fd(), user_timeout));
+    let interval = if is_client { CLIENT_KEEPALIVE_INTERVAL } else { TCP_KEEPALIVE_INTERVAL };
+    let probes = TcpKeepalive::new().with_time(interval).with_interval(interval);
+    let mut set = stream.set_nodelay(true).and_then(|()| socket.set_tcp_keepalive(&probes));
+    if !is_client {
+        set = set.and(rusd_sys::system().set_stall_timeout(stream.as_fd(), TCP_USER_TIMEOUT));
+    }
     if let Err(error) = set {
         tracing::debug!(%error, "failed to set socket options");
     }

@@ -186,8 +186,8 @@ pub const MEMBER: &[Flag] = &[
         Duration,
         "20s",
         Implemented,
-        "Timeout after which a client that doesn't acknowledge a keepalive ping, or accepts no \
-         data, is disconnected. 0 means 20s, and --grpc-keepalive-interval is then ignored.",
+        "Timeout after which a client that doesn't acknowledge a keepalive ping is \
+         disconnected. 0 means 20s, and --grpc-keepalive-interval is then ignored.",
     ),
     flag(
         "socket-reuse-port",

@@ -124,12 +124,22 @@ pub fn serve(
     Box::pin(serve_with(port, service, delay, streams, options))
 }
 
-/// Serves clients without gRPC.
+/// Serves clients without gRPC, with the default limit on concurrent streams.
 pub async fn serve_http(port: Listener, router: Router, options: ServeOptions) {
+    serve_http_with_stream_limit(port, router, MAX_CONCURRENT_STREAMS, options).await;
+}
+
+/// Serves clients without gRPC, with a limit on concurrent streams per connection.
+pub async fn serve_http_with_stream_limit(
+    port: Listener,
+    router: Router,
+    streams: u32,
+    options: ServeOptions,
+) {
     let annotate: Annotate = |conn, request| {
         request.extensions_mut().insert(conn.clone());
     };
-    serve_annotated(port, router, annotate, MAX_CONCURRENT_STREAMS, options).await;
+    serve_annotated(port, router, annotate, streams, options).await;
 }
 
 /// Serves the peer port.
@@ -197,7 +207,7 @@ async fn serve_with<S, B>(
     B::Error: Into<Box<dyn std::error::Error + Send + Sync>>,
 {
     let options = Arc::new(options);
-    let port = port.with_user_timeout(options.keep_alive.timeout);
+    let port = if options.conn_kind == ConnKind::Client { port.for_clients() } else { port };
     let (connections, end) = (TaskTracker::new(), CancellationToken::new());
     loop {
         let accept = async {
