@@ -11,6 +11,7 @@ pub mod metrics;
 pub mod notify;
 mod ports;
 mod small_calls;
+mod stream_task;
 mod tls_setup;
 
 pub use ports::{PortError, Ports};

@@ -21,7 +21,7 @@ mod runtime;
 mod state;
 mod stubs;
 
-pub use rpcs::{CallKind, InFlightRpc, Method};
+pub use rpcs::{CallKind, InFlightRpc, Method, is_repeatable, only_reads};
 pub use rusd_sys::heap::AllocatorStats;
 
 use health::Health;

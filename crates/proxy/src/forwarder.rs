@@ -14,8 +14,8 @@ use futures::future::BoxFuture;
 use futures::{StreamExt, stream};
 use http::{Request, Response};
 use http_body::{Frame, SizeHint};
-use rusd_client::{DEADLINE_EXCEEDED, was_not_processed, with_deadline};
-use rusd_frontend::grpc::deadline;
+use rusd_client::was_not_processed;
+use rusd_frontend::metrics::{is_repeatable, only_reads};
 use std::convert::Infallible;
 use std::pin::Pin;
 use std::sync::Arc;
@@ -68,14 +68,12 @@ enum Failure {
 
 impl Forwarder {
     pub async fn forward(&self, request: Request<Body>) -> Response<Body> {
-        let deadline = deadline::of(request.headers()).ok().flatten();
-        match with_deadline(deadline, self.send_with_retries(request)).await {
-            Ok(Ok(response)) => response.map(|body| {
+        match self.send_with_retries(request).await {
+            Ok(response) => response.map(|body| {
                 let sizes = SizeCheck::new(self.limits.response_bytes);
                 Body::new(ForwardedBody { body: Some(body), sizes })
             }),
-            Ok(Err(status)) => status.into_http(),
-            Err(_) => Status::deadline_exceeded(DEADLINE_EXCEEDED).into_http(),
+            Err(status) => status.into_http(),
         }
     }
 
@@ -116,6 +114,13 @@ impl Forwarder {
                     if !is_buffered || Instant::now() >= give_up {
                         return Err(status);
                     }
+                }
+                // The Go client would repeat a write after a bare deadline error.
+                Err(Failure::Indefinite(status))
+                    if status.code() == Code::DeadlineExceeded
+                        && !is_repeatable(head.uri.path()) =>
+                {
+                    return Err(Status::unavailable("etcdserver: request timed out"));
                 }
                 Err(Failure::Indefinite(status)) => {
                     if retries == 0 || status.code() != Code::Unavailable {
@@ -184,25 +189,6 @@ async fn send(connection: &Connection, request: Request<Body>) -> Result<Respons
         }
         Err(status) => Err(Failure::Indefinite(upstream_error(status))),
     }
-}
-
-/// Any transaction counts as a write.
-fn only_reads(path: &str) -> bool {
-    matches!(
-        path.strip_prefix("/etcdserverpb.").unwrap_or(path),
-        "KV/Range"
-            | "KV/RangeStream"
-            | "Lease/LeaseTimeToLive"
-            | "Lease/LeaseLeases"
-            | "Cluster/MemberList"
-            | "Maintenance/Status"
-            | "Auth/AuthStatus"
-            | "Auth/UserGet"
-            | "Auth/UserList"
-            | "Auth/RoleGet"
-            | "Auth/RoleList"
-            | "/v3electionpb.Election/Leader"
-    )
 }
 
 /// Checks the length prefixes in a body as it passes.

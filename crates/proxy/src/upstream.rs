@@ -16,9 +16,9 @@ use rusd_api as pb;
 use rusd_api::etcdserverpb::{
     Member, MemberListRequest, MemberListResponse, WatchRequest, WatchResponse,
 };
-use rusd_client::{DEADLINE_EXCEEDED, NO_LEADER, with_deadline};
+use rusd_client::NO_LEADER;
+use rusd_frontend::grpc::middleware;
 use rusd_frontend::grpc::transport::{self, ContentType};
-use rusd_frontend::grpc::{deadline, middleware};
 use rusd_frontend::metrics::Metrics;
 use rusd_transport::Dialer;
 use std::future::{Ready, pending, ready};
@@ -145,7 +145,7 @@ impl Upstream {
 /// Makes the responses of a stream from the metadata for the members, and the requests.
 type Serve<Q, A> = fn(&Upstream, Arc<MetadataMap>, Messages<Q>) -> Messages<A>;
 
-/// A stream that outlives any member, so the proxy enforces its deadline and its need for a leader.
+/// A stream that outlives any member, so the proxy enforces its need for a leader.
 struct StreamMethod<Q, A> {
     proxy: Arc<Upstream>,
     serve: Serve<Q, A>,
@@ -165,7 +165,6 @@ impl<Q: 'static, A: Send + 'static> StreamMethod<Q, A> {
     fn open(&self, request: tonic::Request<Streaming<Q>>) -> Result<Messages<A>, Status> {
         let (metadata, _, requests) = request.into_parts();
         let mut headers = metadata.into_headers();
-        let deadline = deadline::of(&headers)?;
         let needs_leader = headers.get("hasleader").is_some_and(|value| value == "true");
         let balancer = self.proxy.cluster.balancer.clone();
         if needs_leader && balancer.is_leaderless() {
@@ -177,14 +176,12 @@ impl<Q: 'static, A: Send + 'static> StreamMethod<Q, A> {
         }
         let metadata = Arc::new(MetadataMap::from_headers(headers));
         let responses = (self.serve)(&self.proxy, metadata, requests.map_err(for_client).boxed());
-        let end = with_deadline(deadline, async move {
+        let end = async move {
             if needs_leader { balancer.leader_lost().await } else { pending().await }
-        });
+        };
         let mut responses = responses.take_until(Box::pin(end));
         Ok(Box::pin(stream::poll_fn(move |context| match responses.poll_next_unpin(context) {
-            Poll::Ready(None) => Poll::Ready(responses.take_result().map(|end| {
-                Err(end.unwrap_or_else(|_| Status::deadline_exceeded(DEADLINE_EXCEEDED)))
-            })),
+            Poll::Ready(None) => Poll::Ready(responses.take_result().map(Err)),
             next => next,
         })))
     }

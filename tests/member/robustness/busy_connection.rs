@@ -4,9 +4,8 @@
 use crate::robustness::victim::Victim;
 use crate::robustness::wire::{
     ACK, DATA, END_HEADERS, END_STREAM, HEADERS, PING, RST_STREAM, SETTINGS, WINDOW_UPDATE, Wire,
-    call, frame,
+    call, frame, message,
 };
-use prost::Message;
 use rusd::pb::etcdserverpb::watch_request::RequestUnion;
 use rusd::pb::etcdserverpb::{
     DeleteRangeRequest, LeaseKeepAliveRequest, PutRequest, RangeRequest, TxnRequest,
@@ -25,11 +24,6 @@ struct BusyConnection {
     wire: Wire,
     /// What each stream has received: its messages, and whether it has ended.
     come: HashMap<u32, (Vec<u8>, bool)>,
-}
-
-fn message(message: &impl Message) -> Vec<u8> {
-    let encoded = message.encode_to_vec();
-    [&[0][..], &u32::try_from(encoded.len()).expect("short").to_be_bytes(), &encoded].concat()
 }
 
 fn watch(key: &str) -> Vec<u8> {

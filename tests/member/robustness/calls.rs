@@ -173,10 +173,38 @@ fn headers() -> Vec<Call> {
             3,
             "etcdserver: invalid client api version",
         ),
-        // etcd refuses both with HTTP status 400. The client enforces its timeout itself, so
-        // ignoring an unreadable one does no harm.
-        ours("a timeout that is none", RANGE, &[("grpc-timeout", b"soon")], good(), 0, ""),
+        // etcd refuses it with HTTP status 400. No service reads binary metadata.
         ours("binary metadata that isn't", RANGE, &[("x-bin", b"!!!")], good(), 0, ""),
+    ]
+}
+
+fn deadlines() -> Vec<Call> {
+    let malformed = |name, headers, message| refused(name, RANGE, headers, good(), 13, message);
+    vec![
+        fine("the longest timeout", &[("grpc-timeout", b"99999999H")], good()),
+        malformed(
+            "a timeout without a unit",
+            &[("grpc-timeout", b"50")],
+            "malformed grpc-timeout: transport: timeout unit is not recognized: \"50\"",
+        ),
+        malformed(
+            "a timeout without a number",
+            &[("grpc-timeout", b"soon")],
+            "malformed grpc-timeout: strconv.ParseUint: parsing \"soo\": invalid syntax",
+        ),
+        malformed(
+            "a timeout of nine digits",
+            &[("grpc-timeout", b"123456789m")],
+            "malformed grpc-timeout: transport: timeout string is too long: \"123456789m\"",
+        ),
+        refused(
+            "a deadline that has passed",
+            PUT,
+            &[("grpc-timeout", b"0n")],
+            framed(0, &put(1)),
+            4,
+            "context deadline exceeded",
+        ),
     ]
 }
 
@@ -446,7 +474,9 @@ async fn bad_calls_get_etcds_errors() {
         }
     };
     let mut wrong = Vec::new();
-    for call in [paths(), headers(), frames(), messages(), sizes()].into_iter().flatten() {
+    for call in
+        [paths(), headers(), deadlines(), frames(), messages(), sizes()].into_iter().flatten()
+    {
         let expected = (call.code, call.message.to_owned());
         let actual = call_status(&victim.url(), &call).await;
         if actual != expected {

@@ -2,11 +2,10 @@
 //! the response, some read slowly, and some never.
 
 use crate::robustness::wire::{
-    DATA, END_HEADERS, END_STREAM, HEADERS, SETTINGS, WINDOW_UPDATE, Wire, call, frame,
+    DATA, END_HEADERS, END_STREAM, HEADERS, SETTINGS, WINDOW_UPDATE, Wire, call, frame, message,
 };
 use bytes::Bytes;
 use futures::future::join_all;
-use prost::Message;
 use rusd::pb::etcdserverpb::{
     PutRequest, RangeRequest, RequestOp, TxnRequest, request_op::Request,
 };
@@ -35,11 +34,6 @@ async fn fill(client: &Client) {
             .collect();
         client.kv.clone().txn(TxnRequest { success, ..Default::default() }).await.expect("a txn");
     }
-}
-
-fn message(message: &impl Message) -> Vec<u8> {
-    let bytes = message.encode_to_vec();
-    [&[0][..], &u32::try_from(bytes.len()).expect("short").to_be_bytes(), &bytes].concat()
 }
 
 /// Requests for all keys: plain, sorted, filtered, within a transaction that writes,

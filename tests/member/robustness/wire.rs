@@ -65,6 +65,12 @@ pub fn call(path: &str) -> Vec<u8> {
     ])
 }
 
+/// A gRPC message with its prefix.
+pub fn message(message: &impl prost::Message) -> Vec<u8> {
+    let encoded = message.encode_to_vec();
+    [&[0][..], &u32::try_from(encoded.len()).expect("short").to_be_bytes(), &encoded].concat()
+}
+
 /// A connection on which any bytes can be sent.
 pub struct Wire(pub TcpStream);
 

@@ -1,4 +1,5 @@
-//! Request deadlines: parses the `grpc-timeout` header.
+//! Reads the header `grpc-timeout` leniently, as etcd's JSON gateway does. A gRPC call has passed
+//! the stricter check of `middleware/expiry.rs` before its service looks at the header.
 
 use http::{HeaderMap, HeaderValue};
 use std::time::Duration;

@@ -38,8 +38,34 @@ const HANDLING_BUCKETS: [f64; 11] = [0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1
 /// The methods that may change keys.
 const WRITES: [&str; 3] =
     ["/etcdserverpb.KV/Put", "/etcdserverpb.KV/DeleteRange", "/etcdserverpb.KV/Txn"];
+/// The methods that wait in a queue. A repetition with the same lease keeps its place there.
+const WAITS: [&str; 2] = ["/v3lockpb.Lock/Lock", "/v3electionpb.Election/Campaign"];
 /// The RPCs that identify or log their client.
 const NEEDS_CALLER: [&str; 2] = ["/etcdserverpb.Watch/Watch", "/etcdserverpb.Auth/Authenticate"];
+
+/// Whether a method changes nothing. Any transaction counts as a write.
+pub fn only_reads(path: &str) -> bool {
+    matches!(
+        path.strip_prefix("/etcdserverpb.").unwrap_or(path),
+        "KV/Range"
+            | "KV/RangeStream"
+            | "Lease/LeaseTimeToLive"
+            | "Lease/LeaseLeases"
+            | "Cluster/MemberList"
+            | "Maintenance/Status"
+            | "Auth/AuthStatus"
+            | "Auth/UserGet"
+            | "Auth/UserList"
+            | "Auth/RoleGet"
+            | "Auth/RoleList"
+            | "/v3electionpb.Election/Leader"
+    )
+}
+
+/// Whether a client may repeat a call after an unknown outcome.
+pub fn is_repeatable(path: &str) -> bool {
+    only_reads(path) || WAITS.contains(&path)
+}
 
 /// The streaming type of a method.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -74,6 +100,8 @@ pub struct Method {
     pub kind: CallKind,
     /// Whether it may change keys. Such requests count as the client's writes.
     pub writes: bool,
+    /// Whether a client may repeat it after an unknown outcome.
+    pub is_repeatable: bool,
     /// Whether the service needs the client of the connection.
     pub needs_caller: bool,
     /// RPCs started.
@@ -230,6 +258,7 @@ pub(super) fn methods(extensive: bool) -> HashMap<String, Arc<Method>> {
                         (true, true) => CallKind::BidiStream,
                     },
                     writes: WRITES.contains(&&path[..]),
+                    is_repeatable: is_repeatable(&path),
                     needs_caller: NEEDS_CALLER.contains(&&path[..]),
                     started: Counter::default(),
                     handled: Default::default(),

@@ -1,6 +1,7 @@
 //! Metered request and response bodies: they count bytes and messages, and end a response on leader
-//! loss.
+//! loss or at its deadline.
 
+use super::expiry::Expiry;
 use super::messages::MessageCounter;
 use super::slow_log::CapturedRequest;
 use crate::grpc::response_budget::Reservation;
@@ -174,6 +175,8 @@ pub struct MeteredResponse {
     /// The client to which the bytes are attributed.
     pub caller: Option<Arc<ClientConn>>,
     leader_lost: Option<Pin<Box<WaitForCancellationFutureOwned>>>,
+    /// Ends the response at its deadline.
+    pub(super) expiry: Option<Expiry>,
     /// Holds a buffered response that is sent in chunks.
     pub large: Option<Arc<Reservation>>,
     /// The concurrency permits that the RPC holds while in flight.
@@ -200,6 +203,7 @@ impl MeteredResponse {
             metrics,
             caller: None,
             leader_lost,
+            expiry: None,
             large: None,
             permits: None,
             trailers: None,
@@ -216,12 +220,18 @@ impl MeteredResponse {
             .as_mut()
             .is_some_and(|leader_lost| leader_lost.as_mut().poll(cx).is_ready());
         if lost {
-            return Poll::Ready(Some(self.end_without_leader()));
+            return Poll::Ready(Some(self.end_with(&Error::NoLeader.into())));
         }
         if let Some(method) = &mut self.method {
             method.resume_timer();
         }
-        let frame = ready!(self.next_frame(cx));
+        let has_expired = self.expiry.as_ref().is_some_and(Expiry::has_fired);
+        let Poll::Ready(frame) = (if has_expired { Poll::Pending } else { self.next_frame(cx) })
+        else {
+            let status =
+                ready!(self.expiry.as_mut().map_or(Poll::Pending, |expiry| expiry.poll(cx)));
+            return Poll::Ready(Some(self.end_with(&status)));
+        };
         if !matches!(&frame, Some(Ok(frame)) if frame.is_data()) {
             // Release before the client sees the end and sends its next request.
             self.permits = None;
@@ -287,10 +297,9 @@ impl MeteredResponse {
         })
     }
 
-    fn end_without_leader(&mut self) -> Result<Frame<Bytes>, Status> {
+    fn end_with(&mut self, status: &Status) -> Result<Frame<Bytes>, Status> {
         (self.ended, self.permits) = (true, None);
         self.body = tonic::body::Body::empty();
-        let status = Status::from(Error::NoLeader);
         self.count(status.code());
         let mut trailers = http::HeaderMap::new();
         status.add_header(&mut trailers)?;

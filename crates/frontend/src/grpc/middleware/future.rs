@@ -1,6 +1,8 @@
-//! The response future: drives a service's call, cancels it on leader loss, and records metrics.
+//! The response future: drives a service's call, cancels it on leader loss or at its deadline, and
+//! records metrics.
 
 use super::body::{MeteredResponse, ResponseBody};
+use super::expiry::Expiry;
 use super::services::CallFuture;
 use super::slow_log::RequestTimer;
 use crate::grpc::response_budget::Reservation;
@@ -17,7 +19,6 @@ use std::future::Future;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
-use std::time::Instant;
 use tokio_util::sync::{CancellationToken, WaitForCancellationFutureOwned};
 use tonic::{Code, Status};
 
@@ -35,6 +36,8 @@ pub enum ResponseFuture {
         method: Option<InFlightRpc>,
         /// Cancels the RPC on leader loss.
         leader_lost: Option<Pin<Box<WaitForCancellationFutureOwned>>>,
+        /// Cancels the RPC at its deadline.
+        expiry: Option<Expiry>,
         /// Logs the RPC if it is slow.
         timed: Option<RequestTimer>,
         /// Counts sent bytes.
@@ -59,13 +62,15 @@ impl ResponseFuture {
         leader_lost: Option<CancellationToken>,
         timed: Option<RequestTimer>,
         metrics: Arc<Metrics>,
-        deadline: Option<Instant>,
+        expiry: Option<Expiry>,
     ) -> Self {
+        let deadline = expiry.as_ref().map(Expiry::deadline);
         let leader_lost = leader_lost.map(|token| Box::pin(token.cancelled_owned()));
         Self::Grpc {
             call,
             method: method.map(|method| InFlightRpc::new(method, deadline)),
             leader_lost,
+            expiry,
             timed,
             metrics,
             caller: None,
@@ -101,18 +106,22 @@ impl Future for ResponseFuture {
                 Poll::Ready(Ok(response
                     .map(|body| ResponseBody::Grpc(MeteredResponse::new(body, None, None, None)))))
             }
-            Self::Grpc { call, method, leader_lost, timed, metrics, caller, .. } => {
-                let Poll::Ready(Ok(mut response)) = call.as_mut().poll(cx) else {
+            Self::Grpc { call, method, leader_lost, expiry, timed, metrics, caller, .. } => {
+                let has_expired = expiry.as_ref().is_some_and(Expiry::has_passed);
+                let polled = if has_expired { Poll::Pending } else { call.as_mut().poll(cx) };
+                let Poll::Ready(Ok(mut response)) = polled else {
                     // Leader loss also ends a stream that has sent no response, and so no headers,
                     // yet.
-                    ready!(
-                        leader_lost
-                            .as_mut()
-                            .map_or(Poll::Pending, |leader_lost| leader_lost.as_mut().poll(cx))
-                    );
-                    return Poll::Ready(Ok(
-                        no_leader_response(method.take(), timed.take()).map(ResponseBody::Grpc)
-                    ));
+                    let status = if leader_lost
+                        .as_mut()
+                        .is_some_and(|lost| lost.as_mut().poll(cx).is_ready())
+                    {
+                        Status::from(Error::NoLeader)
+                    } else {
+                        ready!(expiry.as_mut().map_or(Poll::Pending, |expiry| expiry.poll(cx)))
+                    };
+                    let response = failure(status, method.take(), timed.take());
+                    return Poll::Ready(Ok(response.map(ResponseBody::Grpc)));
                 };
                 if let Some(status) = response
                     .extensions()
@@ -138,7 +147,7 @@ impl Future for ResponseFuture {
                 if let Some(method) = &mut method {
                     method.pause_timer();
                 }
-                let leader_lost = leader_lost.take();
+                let (leader_lost, expiry) = (leader_lost.take(), expiry.take());
                 let (metrics, caller) = (metrics.clone(), caller.take());
                 let large = response.extensions_mut().remove::<Arc<Reservation>>();
                 // An error response is complete with its headers, so its permits are released here.
@@ -149,6 +158,7 @@ impl Future for ResponseFuture {
                 Poll::Ready(Ok(response.map(|body| {
                     let mut body = MeteredResponse::new(body, method, leader_lost, Some(metrics));
                     (body.large, body.caller, body.permits) = (large, caller, permits);
+                    body.expiry = expiry.filter(|_| code.is_none()).and_then(Expiry::for_body);
                     ResponseBody::Grpc(body)
                 })))
             }
@@ -156,12 +166,12 @@ impl Future for ResponseFuture {
     }
 }
 
-/// Fails an RPC that requires a leader and has not responded yet.
-fn no_leader_response(
+/// Fails an RPC that has not responded yet.
+fn failure(
+    status: Status,
     method: Option<InFlightRpc>,
     timed: Option<RequestTimer>,
 ) -> Response<MeteredResponse> {
-    let status = Status::from(Error::NoLeader);
     if let Some(method) = method {
         method.ended(status.code());
         if let Some(timed) = timed {

@@ -1,5 +1,5 @@
-//! Middleware for every request: metrics, the learner and require-leader checks, then dispatch to a
-//! service.
+//! Middleware for every request: metrics, the deadline, the learner and require-leader checks, then
+//! dispatch to a service.
 //!
 //! ```text
 //! connection -> Middleware -> prechecks -> direct call or tonic -> response future -> body
@@ -15,6 +15,7 @@
 
 mod body;
 mod collect;
+mod expiry;
 mod future;
 mod in_flight;
 mod messages;
@@ -27,13 +28,13 @@ mod traced;
 use self::body::MeteredRequest;
 pub use self::body::{RequestBody, ResponseBody};
 use self::collect::Collector;
+use self::expiry::Expiry;
 use self::future::ResponseFuture;
 use self::prechecks::Prechecks;
 pub use self::services::CallFuture;
 use self::services::Services;
 use self::slow_log::RequestTimer;
 use self::traced::RpcSpan;
-use super::deadline;
 use super::direct::DirectMethod;
 use super::transport::{self, ContentType};
 use super::{Api, find_header};
@@ -53,28 +54,30 @@ use std::future::poll_fn;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::task::{Context, Poll, Waker, ready};
-use tokio::time::Instant;
 use tower::Service;
 
 /// Reflection RPCs are served but not counted, because etcd has no metrics for them.
 const REFLECTION: &str = "/grpc.reflection.";
 
 /// Records metrics for an RPC that is served elsewhere, from its request to the end of its
-/// response.
+/// response, and ends it at its deadline.
 pub fn counted(
     metrics: &Arc<Metrics>,
     request: Request<axum::body::Body>,
     call: impl FnOnce(Request<tonic::body::Body>) -> CallFuture,
 ) -> impl Future<Output = Result<Response<ResponseBody>, Infallible>> + Send {
     let method = metrics.method(request.uri().path()).cloned();
+    let expiry = match Expiry::of(request.headers(), method.as_deref()) {
+        Ok(expiry) => expiry,
+        Err(response) => return ResponseFuture::Rejected(Some(response)),
+    };
     if let Some(method) = &method {
         method.started.inc();
     }
-    let deadline = deadline::of(request.headers()).ok().flatten().map(Instant::into_std);
     let request = request.map(|body| {
         tonic::body::Body::new(MeteredRequest::new(body, metrics.clone(), method.clone(), None))
     });
-    ResponseFuture::from_service(call(request), method, None, None, metrics.clone(), deadline)
+    ResponseFuture::from_service(call(request), method, None, None, metrics.clone(), expiry)
 }
 
 /// The middleware in front of the services. Each connection has a clone, which is cheap because all
@@ -199,7 +202,12 @@ impl Middleware {
             request.extensions_mut().insert(name.clone());
         }
         let path = request.uri().path();
-        let Some(method) = self.metrics.method(path).cloned() else {
+        let method = self.metrics.method(path).cloned();
+        let expiry = match Expiry::of(request.headers(), method.as_deref()) {
+            Ok(expiry) => expiry,
+            Err(response) => return ResponseFuture::Rejected(Some(response)),
+        };
+        let Some(method) = method else {
             if path.starts_with(REFLECTION) {
                 let request =
                     request.map(|body| MeteredRequest::new(body, self.metrics.clone(), None, None));
@@ -209,7 +217,7 @@ impl Middleware {
                     None,
                     None,
                     self.metrics.clone(),
-                    None,
+                    expiry,
                 );
             }
             let status = transport::unknown_path(path, |service| self.metrics.has_service(service));
@@ -251,7 +259,6 @@ impl Middleware {
         if let Some(writer) = &writer {
             writer.client().add(ClientCounter::Writes, 1);
         }
-        let deadline = deadline::of(request.headers()).ok().flatten().map(Instant::into_std);
         let timed = RequestTimer::new(
             &method,
             self.server.config.warning_unary_request_duration,
@@ -274,7 +281,7 @@ impl Middleware {
             leader_lost,
             timed,
             self.metrics.clone(),
-            deadline,
+            expiry,
         )
         .for_client(caller, is_small)
     }

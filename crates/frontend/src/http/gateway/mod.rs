@@ -128,9 +128,7 @@ impl Gateway {
         };
         Ok(match with_deadline(deadline, rpc).await {
             Ok((response, permit)) => {
-                JsonResponse::new(response, method, deadline, disconnected.clone(), permit)
-                    .send()
-                    .await
+                JsonResponse::new(response, method, disconnected.clone(), permit).send().await
             }
             Err(status) if method.is_server_streaming => error::stream_error(&status),
             Err(status) => return Err(status),
@@ -153,12 +151,16 @@ fn grpc_request(
     request
         .headers_mut()
         .insert(header::CONTENT_TYPE, HeaderValue::from_static("application/grpc"));
-    // The middleware uses this deadline only for metrics; the gateway enforces it.
-    if let Some(millis) = deadline
-        .map(|deadline| deadline.saturating_duration_since(Instant::now()).as_millis().max(1))
-        && let Ok(timeout) = HeaderValue::try_from(format!("{millis}m"))
-    {
-        request.headers_mut().insert("grpc-timeout", timeout);
+    // gRPC allows eight digits. A deadline beyond 27 hours is rounded to hours.
+    request.headers_mut().remove("grpc-timeout");
+    if let Some(deadline) = deadline {
+        let millis = deadline.saturating_duration_since(Instant::now()).as_millis() + 1;
+        let timeout = if millis < 100_000_000 {
+            format!("{millis}m")
+        } else {
+            format!("{}H", millis.div_ceil(3_600_000))
+        };
+        request.headers_mut().insert("grpc-timeout", timeout.try_into().expect("it is plain text"));
     }
     request
 }

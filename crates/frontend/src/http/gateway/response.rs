@@ -3,7 +3,7 @@
 
 use super::json::JsonWriter;
 use super::schema::Method;
-use super::{cancelled, deadline_exceeded, error, json_response};
+use super::{cancelled, error, json_response};
 use crate::grpc::middleware::ResponseBody;
 use axum::body::Body;
 use axum::response::{IntoResponse, Response};
@@ -14,7 +14,6 @@ use std::future::poll_fn;
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 use tokio::sync::OwnedSemaphorePermit;
-use tokio::time::{Instant, Sleep, sleep_until};
 use tokio_util::sync::{CancellationToken, WaitForCancellationFutureOwned};
 use tonic::{Code, Status};
 
@@ -27,7 +26,6 @@ pub struct JsonResponse {
     writer: JsonWriter,
     /// The error status, if the RPC failed before sending a message.
     end: Option<Status>,
-    deadline: Option<Pin<Box<Sleep>>>,
     disconnected: Pin<Box<WaitForCancellationFutureOwned>>,
     is_stream: bool,
     /// Buffered output, which is sent first.
@@ -46,7 +44,6 @@ impl JsonResponse {
     pub fn new(
         response: http::Response<ResponseBody>,
         method: &Method,
-        deadline: Option<Instant>,
         disconnected: CancellationToken,
         permit: OwnedSemaphorePermit,
     ) -> Self {
@@ -56,7 +53,6 @@ impl JsonResponse {
             body: response.into_body(),
             writer: JsonWriter::new(method.response, method.is_server_streaming),
             end,
-            deadline: deadline.map(|deadline| Box::pin(sleep_until(deadline))),
             disconnected: Box::pin(disconnected.cancelled_owned()),
             is_stream: method.is_server_streaming,
             first: Bytes::new(),
@@ -115,9 +111,6 @@ impl JsonResponse {
     fn poll_text(&mut self, cx: &mut Context<'_>) -> Poll<Option<Result<Vec<u8>, Status>>> {
         if let Some(end) = self.end.take() {
             return Poll::Ready(Some(Err(end)));
-        }
-        if self.deadline.as_mut().is_some_and(|deadline| deadline.as_mut().poll(cx).is_ready()) {
-            return Poll::Ready(Some(Err(deadline_exceeded())));
         }
         if self.disconnected.as_mut().poll(cx).is_ready() {
             return Poll::Ready(Some(Err(cancelled())));
