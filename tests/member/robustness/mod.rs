@@ -5,6 +5,7 @@
 //! |---|---|
 //! | `calls` | valid HTTP/2, but invalid gRPC; the responses must match etcd's |
 //! | `busy_connection` | valid but heavy traffic on one connection |
+//! | `connections` | deadlines that only the server keeps, and streams that share a connection |
 //! | `floods` | floods of resets, pings, headers and streams |
 //! | `garbage` | random bytes, invalid frames, half a preface |
 //! | `memory` | requests for more data at once than the member has memory for |
@@ -13,6 +14,7 @@
 
 mod busy_connection;
 mod calls;
+mod connections;
 mod floods;
 mod garbage;
 mod memory;

@@ -19,6 +19,10 @@ use std::task::{Context, Poll, ready};
 use tokio_util::sync::WaitForCancellationFutureOwned;
 use tonic::{Code, Status};
 
+/// HTTP/2 gives the connection's window to its streams in turn, and to each for all the data that
+/// it has queued. So a stream queues only this much, or a small response would wait for all of it.
+const SLICE_BYTES: usize = 16 << 10;
+
 type BoxError = Box<dyn std::error::Error + Send + Sync>;
 
 /// An incoming request body. One type covers both sources, so that the services are compiled only
@@ -146,12 +150,13 @@ impl Body for ResponseBody {
         cx: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, BoxError>>> {
         match &mut *self {
-            Self::Grpc(body) => body.poll(cx).map_err(Into::into),
+            Self::Grpc(body) => body.poll_slice(cx).map_err(Into::into),
             Self::Web(body) => Pin::new(body).poll_frame(cx).map_err(Into::into),
         }
     }
     fn is_end_stream(&self) -> bool {
         match self {
+            Self::Grpc(body) if !body.unsent.is_empty() => false,
             Self::Grpc(body) => body.ended || (body.large.is_none() && body.body.is_end_stream()),
             Self::Web(body) => body.is_end_stream(),
         }
@@ -183,6 +188,8 @@ pub struct MeteredResponse {
     pub permits: Option<Arc<InFlightPermits>>,
     /// Sent after the last chunk of `large`.
     trailers: Option<Box<Frame<Bytes>>>,
+    /// The rest of a frame that is sent in slices.
+    unsent: Bytes,
     ended: bool,
 }
 
@@ -207,8 +214,24 @@ impl MeteredResponse {
             large: None,
             permits: None,
             trailers: None,
+            unsent: Bytes::new(),
             ended: false,
         }
+    }
+
+    fn poll_slice(&mut self, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
+        if self.unsent.is_empty() {
+            match ready!(self.poll(cx)) {
+                Some(Ok(frame))
+                    if frame.data_ref().is_some_and(|data| data.len() > SLICE_BYTES) =>
+                {
+                    self.unsent = frame.into_data().expect("it has data");
+                }
+                other => return Poll::Ready(other),
+            }
+        }
+        let slice = self.unsent.split_to(self.unsent.len().min(SLICE_BYTES));
+        Poll::Ready(Some(Ok(Frame::data(slice))))
     }
 
     fn poll(&mut self, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
@@ -225,13 +248,10 @@ impl MeteredResponse {
         if let Some(method) = &mut self.method {
             method.resume_timer();
         }
-        let has_expired = self.expiry.as_ref().is_some_and(Expiry::has_fired);
-        let Poll::Ready(frame) = (if has_expired { Poll::Pending } else { self.next_frame(cx) })
-        else {
-            let status =
-                ready!(self.expiry.as_mut().map_or(Poll::Pending, |expiry| expiry.poll(cx)));
+        if let Some(Poll::Ready(status)) = self.expiry.as_mut().map(|expiry| expiry.poll(cx)) {
             return Poll::Ready(Some(self.end_with(&status)));
-        };
+        }
+        let frame = ready!(self.next_frame(cx));
         if !matches!(&frame, Some(Ok(frame)) if frame.is_data()) {
             // Release before the client sees the end and sends its next request.
             self.permits = None;
