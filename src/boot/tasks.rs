@@ -27,8 +27,8 @@ use rusd_network::{Service, routing};
 use rusd_server::Server;
 use rusd_server::background::compactor::{self, Compactor};
 use rusd_server::background::{
-    backups, cluster_version, corruption, delta_purging, publish, reclaim, revision_times, scrub,
-    self_check, slow_disk, space,
+    audit_prefixes, backups, cluster_version, corruption, delta_purging, publish, reclaim,
+    revision_times, scrub, self_check, slow_disk, space,
 };
 use rusd_server::consensus::log_purging::LogPurger;
 use rusd_server::consensus::{
@@ -178,6 +178,9 @@ pub fn for_clients(api: &Api, client_runtime: &Handle, end: &CancellationToken) 
     leases.start("lease expiry", |end| api.leases.clone().run(end));
     leases.start_background("continuous backup", &api.server, |server| {
         Box::pin(continuous::run(server))
+    });
+    leases.start_background("audit prefixes", &api.server, |server| {
+        Box::pin(audit_prefixes::run(server))
     });
     // (4) of `assemble.rs`: not on the consensus runtime.
     let watches = TaskGroup { runtime: client_runtime, end, server: &api.server };

@@ -5,6 +5,7 @@
 //! name may really contain a space, so these are warnings and no errors.
 
 use super::flag_values::{Flags, LISTS};
+use super::threads::{MAX_THREADS, MIN_THREADS};
 use serde_json::{Map, Value};
 
 /// The flags that hold a [`crate::Rotation`], and its fields.
@@ -19,6 +20,20 @@ pub(super) fn note(flags: &mut Flags) {
         for message in doubts {
             flags.note(true, &message, name);
         }
+    }
+    let threads = flags.uint("rusd-threads");
+    let possible = threads.clamp(MIN_THREADS as u64, MAX_THREADS as u64);
+    if threads != 0 && threads != possible {
+        flags.note(true, &format!("using {possible} threads instead of {threads}"), "rusd-threads");
+    }
+    let has_backups = !flags.text("rusd-backup-dir").is_empty() || flags.boolean("rusd-drop-in");
+    for name in ["rusd-backup-interval", "rusd-backup-keep", "rusd-backup-by"] {
+        if flags.is_set(name) && !has_backups {
+            flags.note(true, "no snapshots are saved without --rusd-backup-dir", name);
+        }
+    }
+    if flags.boolean("rusd-ui-edit") && flags.text("rusd-ui") == "off" {
+        flags.note(true, "this flag has no effect with --rusd-ui=off", "rusd-ui-edit");
     }
     for name in ROTATIONS {
         let fields: Map<String, Value> = serde_json::from_str(flags.text(name)).unwrap_or_default();
@@ -82,10 +97,34 @@ mod tests {
             ("--rusd-audit-writes= /a/*, /b/\n/c/\n", 0),
             ("--peer-cert-allowed-cn=etcd peer", 0),
             ("--peer-cert-allowed-cn=a, b", 1),
+            ("--rusd-threads=1", 1),
+            ("--rusd-threads=2", 0),
+            ("--rusd-threads=2000", 1),
             (r#"--rusd-audit-rotation={"MaxSize": 1, "max_backups": 2}"#, 1),
             (r#"--log-rotation-config-json={"max-size": 1}"#, 1),
         ] {
             assert_eq!(warnings(&[argument]).len(), count, "{argument}");
+        }
+    }
+
+    #[test]
+    fn a_flag_of_a_feature_that_is_off_gets_a_warning() {
+        assert_eq!(warnings(&["--rusd-backup-keep=3"]), ["rusd-backup-keep"]);
+        assert_eq!(warnings(&["--rusd-backup-keep=3", "--rusd-backup-dir=b"]).len(), 0);
+        assert_eq!(warnings(&["--rusd-ui=off", "--rusd-ui-edit"]), ["rusd-ui-edit"]);
+    }
+
+    #[test]
+    fn a_variable_without_its_prefix_gets_a_warning() {
+        for (name, advice) in [
+            ("RUSD_THREADS", Some("did you mean ETCD_RUSD_THREADS?")),
+            ("RUSD_DATA_DIR", Some("did you mean ETCD_DATA_DIR?")),
+            // Kubernetes sets this for a Service named rusd.
+            ("RUSD_SERVICE_HOST", None),
+        ] {
+            let flags = Flags::read(&[], &[(name.into(), "4".into())]).expect("they parse");
+            let notice = flags.notices.into_iter().find(|notice| notice.warn);
+            assert_eq!(notice.and_then(|notice| notice.advice).as_deref(), advice, "{name}");
         }
     }
 

@@ -44,7 +44,9 @@ impl Flags {
                 // A file replaces all variables but this one, which an image sets for its scripts.
                 let name = flags::environment_name("rusd-drop-in");
                 if !flags.is_set("rusd-drop-in") {
-                    let own = environment.iter().filter(|(given, _)| *given == name);
+                    let own = environment.iter().filter(|(given, _)| {
+                        *given == name || prefixed_variable(given).as_ref() == Some(&name)
+                    });
                     read_environment(&mut flags, &own.cloned().collect::<Vec<_>>())?;
                 }
             }
@@ -89,8 +91,21 @@ fn read_environment(flags: &mut Flags, environment: &[(String, String)]) -> Resu
             None => others.push((name, text)),
         }
     }
+    for (name, _) in environment {
+        if let Some(meant) = prefixed_variable(name) {
+            let advice = Some(format!("did you mean {meant}?"));
+            flags.note_with(true, "unrecognized environment variable", name, advice);
+        }
+    }
     // Current names take precedence over legacy ones left in a manifest.
     others.into_iter().try_for_each(|(name, text)| set_legacy_variable(flags, name, text))
+}
+
+/// The variable that `RUSD_THREADS` or `RUSD_DATA_DIR` probably stands for.
+fn prefixed_variable(name: &str) -> Option<String> {
+    let candidates = [format!("ETCD_{name}"), format!("ETCD_{}", name.strip_prefix("RUSD_")?)];
+    let known = flags::all().filter(|flag| flag.name != "version");
+    known.map(|flag| flags::environment_name(flag.name)).find(|known| candidates.contains(known))
 }
 
 fn set_variable(

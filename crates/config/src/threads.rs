@@ -1,10 +1,10 @@
 //! How many threads serve clients. Each costs memory, and a pod on a large node sees all its cores.
 
 /// With fewer, one slow request would stop all others.
-const MIN_THREADS: usize = 2;
+pub(crate) const MIN_THREADS: usize = 2;
 /// More threads than this cannot speed up writes, which are applied by one.
 const DEFAULT_MAX_THREADS: usize = 16;
-const MAX_THREADS: usize = 1024;
+pub(crate) const MAX_THREADS: usize = 1024;
 
 /// The number of threads for this value of `--rusd-threads`.
 pub fn client_threads(flag: usize) -> usize {

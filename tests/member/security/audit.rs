@@ -27,6 +27,17 @@ pub async fn records(cluster: &mut Cluster) -> Vec<Value> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_prefix_that_matches_no_key_gets_a_warning() {
+    const WARNING: &str = "no key has this audit prefix. It is plain text, and no pattern";
+    let mut cluster = audited(&["--rusd-audit-writes=/registry/secrets/,/registry/.*"]).await;
+    cluster.client(0).put("/registry/secrets/a", "v").await.expect("a put");
+    cluster.kill(0);
+    cluster.start(0);
+    let line = cluster.members[0].process().wait_line(WARNING).await;
+    assert_eq!(line["prefix"], r#""/registry/.""#);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn records_say_who_has_deleted_a_key_and_hold_no_secret() {
     let mut cluster = audited(&["--rusd-audit-writes=b,x/"]).await;
     let port = cluster.members[0].client_port;

@@ -1,6 +1,7 @@
 //! Background tasks, each an independent loop that is cancelled when the member stops. Leader-only
 //! tasks start each iteration with `Consensus::wait_until_leader`.
 
+pub mod audit_prefixes;
 pub mod backups;
 pub mod certificates;
 pub mod cluster_version;
