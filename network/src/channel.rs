@@ -208,6 +208,13 @@ impl PeerLinks {
         Ok(self.route(id, purpose)?.client())
     }
 
+    /// Whether a member responds, but only through the connections that it has dialed itself.
+    pub fn cannot_dial(&self, id: u64) -> bool {
+        // A member that has just started is reached in that way until the next attempt to dial.
+        let route = self.open.lock().get(&(id, TrafficClass::Heartbeat)).cloned();
+        route.is_some_and(|route| route.fallback_time() > self.timeouts.round_trip * 2)
+    }
+
     pub(crate) fn route(&self, id: u64, purpose: TrafficClass) -> Result<Arc<Route>, UnknownPeer> {
         // Look up the URLs under this lock, so that `drop_outdated` also finds a channel that was
         // just created with the old ones.

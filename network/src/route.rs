@@ -16,7 +16,9 @@ use rusd_transport::{Cork, Dialer};
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
+use std::time::Duration;
 use tokio::sync::watch;
+use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tonic::transport::{Channel, Endpoint, Uri};
 
@@ -73,6 +75,8 @@ pub(crate) struct Route {
     /// Cancelled when the URLs have changed.
     pub outdated: CancellationToken,
     current: Mutex<(Client, CancellationToken)>,
+    /// Since when new calls have not used the dialed connection.
+    fallback_since: Mutex<Option<Instant>>,
     /// The peer's newest tunnel, until it is taken.
     offered: Mutex<Option<Tunnel>>,
     /// That tunnel's [`Tunnel::closed`], also after it was taken.
@@ -88,6 +92,7 @@ impl Route {
             dialed,
             redial,
             outdated,
+            fallback_since: Mutex::default(),
             offered: Mutex::default(),
             tunnel_closed: watch::Sender::default(),
         }
@@ -107,7 +112,13 @@ impl Route {
     /// Gives `client` to new calls, until the guard is dropped.
     pub fn fall_back_to(&self, client: Client) -> FallbackGuard<'_> {
         self.switch_to(client);
+        *self.fallback_since.lock() = Some(Instant::now());
         FallbackGuard(self)
+    }
+
+    /// For how long the peer has responded only on another connection than the dialed one.
+    pub fn fallback_time(&self) -> Duration {
+        self.fallback_since.lock().map_or(Duration::ZERO, |since| since.elapsed())
     }
 
     fn switch_to(&self, client: Client) {
@@ -153,6 +164,7 @@ pub(crate) struct FallbackGuard<'a>(&'a Route);
 impl Drop for FallbackGuard<'_> {
     fn drop(&mut self) {
         self.0.switch_to(self.0.dialed.clone());
+        *self.0.fallback_since.lock() = None;
     }
 }
 

@@ -2,6 +2,7 @@
 
 use crate::alerts::faulty;
 use crate::bridge::{self, Bridge};
+use crate::commands::{fails_with, rusd_at};
 use rusd::pb::etcdserverpb::{LeaseGrantRequest, LeaseTimeToLiveRequest};
 use rusd_testkit::cluster::Cluster;
 use rusd_testkit::eventually;
@@ -76,7 +77,10 @@ async fn a_member_serves_behind_a_dropping_firewall_and_is_dialed_again_afterwar
     all_serve(&cluster, &[1, 2, 0]).await;
     cluster.make_leader(1).await;
     all_serve(&cluster, &[0]).await;
+    fails_with("cannot connect to m0 at", || rusd_at(&cluster, "status")).await;
     bridges[0].heal();
+    let is_well = || async { rusd_at(&cluster, "status").code.filter(|code| *code == 0) };
+    eventually("the end of the finding", is_well).await;
     eventually("an append on a dialed connection", || async {
         let before = bridges[0].bytes();
         cluster.client(0).put("large", incompressible(before, VALUE_BYTES)).await.ok()?;

@@ -30,6 +30,7 @@ impl CheckContext<'_> {
             self.down(),
             peer_checks::unready(self),
             peer_checks::links(self),
+            peer_checks::ports(self),
             member_checks::alarms(self),
             super::damage_checks::findings(self),
             self.inconsistencies(),

@@ -102,6 +102,8 @@ pub struct Member {
     pub is_overloaded: Option<bool>,
     /// Hex IDs of the members that do not respond to its pings.
     pub unreachable_peers: Vec<String>,
+    /// Hex IDs of the members that respond, although it cannot connect to their peer ports.
+    pub unreachable_peer_ports: Vec<String>,
     /// Whether it knows that no leader can be elected without all voters.
     #[serde(skip)]
     pub needs_all_voters: bool,
@@ -176,6 +178,7 @@ impl Member {
         let ids = |name, label| page.labels(name, label).map(str::to_owned).collect();
         self.connected = ids("etcd_network_active_peers", "Remote");
         self.unreachable_peers = ids("rusd_peer_unreachable", "peer");
+        self.unreachable_peer_ports = ids("rusd_peer_port_unreachable", "peer");
         self.needs_all_voters = page.metric("rusd_election_needs_all_voters") == Some(1.0);
     }
 

@@ -32,6 +32,29 @@ pub fn links(context: &CheckContext<'_>) -> Vec<Finding> {
     found
 }
 
+/// Reports each running member whose peer port others cannot reach. It works through the
+/// connections that it has dialed, so only a second such member, or a new one, would show the
+/// fault.
+pub fn ports(context: &CheckContext<'_>) -> Vec<Finding> {
+    let running = || context.cluster.members.iter().filter(|member| member.is_running());
+    let finding = |to: &Member| {
+        let is_blocked = |from: &&Member| {
+            from.unreachable_peer_ports.contains(&to.id) && !from.unreachable_peers.contains(&to.id)
+        };
+        let blocked: Vec<&Member> = running().filter(is_blocked).collect();
+        let next = vec![context.log_of(blocked.first()?)];
+        let text = format!(
+            "Peer port unreachable: {} cannot connect to {} at {}. The members use the connections \
+             that {1} has opened. Check DNS, the firewall and the peer certificates.",
+            names(&blocked).join(", "),
+            to.name,
+            to.peer_urls.join(", ")
+        );
+        Some(Finding { name: "peer_port_unreachable", members: names(&[to]), text, next })
+    };
+    running().filter_map(finding).collect()
+}
+
 /// Reports the members that run, but give clients no response.
 pub fn unready(context: &CheckContext<'_>) -> Vec<Finding> {
     let finding = |member: &Member| Finding {

@@ -212,16 +212,26 @@ fn info_metrics(page: &mut Page, server: &Server) {
 }
 
 fn unreachable_peers(page: &mut Page, server: &Server) {
-    let mut family = page.gauges(
+    let links = server.consensus.links();
+    let mut peers = links.table.ids();
+    peers.retain(|id| *id != server.identity.member_id);
+    peers.sort_unstable();
+    let mut write = |name, help, holds: &dyn Fn(u64) -> bool| {
+        let mut family = page.gauges(name, help);
+        for id in &peers {
+            family.add(&[("peer", &format!("{id:x}"))], f64::from(u8::from(holds(*id))));
+        }
+    };
+    write(
         "rusd_peer_unreachable",
         "1 for each member that does not respond to this member's pings.",
+        &|id| server.members.presence().gone(id).is_some(),
     );
-    let mut peers = server.consensus.links().table.ids();
-    peers.sort_unstable();
-    for id in peers.into_iter().filter(|id| *id != server.identity.member_id) {
-        let is_unreachable = server.members.presence().gone(id).is_some();
-        family.add(&[("peer", &format!("{id:x}"))], f64::from(u8::from(is_unreachable)));
-    }
+    write(
+        "rusd_peer_port_unreachable",
+        "1 for each member that responds, although this member cannot connect to its peer port.",
+        &|id| links.cannot_dial(id),
+    );
 }
 
 /// Writes the feature gates as set by the flags. Startup logs which of them have an effect.

@@ -215,6 +215,7 @@ Exits with 0 if the cluster is healthy, and 1 if something needs attention.
     alarms[]          name, member_id
     history_conflicts how many peers hold another history of the cluster
     unreachable_peers[] IDs of the members that do not respond to its pings
+    unreachable_peer_ports[] IDs of those that do, but that it cannot dial
     is_overloaded, are_writes_stalled
     last_scrub, is_scrub_failing, history_age_secs
     damage            null, repairing, verifying, blocked, only_copy, unrepaired,
@@ -248,5 +249,5 @@ store_loose, clusters_differ, backup, continuous_backup,
 continuous_backup_unverified, continuous_backup_retention,
 continuous_backup_unset, canary_stopped, canary_promoted, canary_unverified,
 etcd_diverged, history_conflict, link_down, member_unready, overloaded,
-waits_for_all_voters, diverged.
+waits_for_all_voters, diverged, peer_port_unreachable.
 ";
