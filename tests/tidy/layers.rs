@@ -26,7 +26,7 @@ fn openraft_is_named_in_few_places() {
         "crates/canary/src/follower.rs",
         "crates/logging/src/raft_targets.rs",
         "crates/server/src/consensus/",
-        "crates/server/src/requests/propose.rs",
+        "crates/server/src/requests/propose/leader.rs",
         "crates/server/src/requests/read.rs",
     ];
     assert_eq!(users(&PRODUCT, "openraft::", &allowed), Vec::<String>::new());

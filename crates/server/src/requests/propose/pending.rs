@@ -1,16 +1,16 @@
 //! A proposal that outlives its request.
 
+use super::sender::Delivery;
 use crate::consensus::waiters::Waiter;
 use crate::requests::admission::Permit;
 use rusd_storage::command::Response;
-use std::sync::atomic::{AtomicBool, Ordering};
 use tokio::time::Instant;
 
 /// A proposal that may still commit after its request has timed out or was cancelled.
 #[derive(Default)]
 pub struct PendingProposal {
     pub(super) waiter: Option<Waiter>,
-    pub(super) maybe_appended: AtomicBool,
+    pub(super) delivery: Delivery,
     pub(super) deadline: Option<Instant>,
     /// Its place in admission control, and when it counts as lost without proof.
     pub(super) permit: Option<(Permit, Instant)>,
@@ -19,12 +19,12 @@ pub struct PendingProposal {
 impl PendingProposal {
     /// For a request whose client waits until `deadline`.
     pub fn until(deadline: Option<Instant>) -> Self {
-        Self { waiter: None, maybe_appended: AtomicBool::new(false), deadline, permit: None }
+        Self { waiter: None, delivery: Delivery::Unsent, deadline, permit: None }
     }
 
     /// Whether it was sent to a leader, and has no outcome yet.
     pub fn may_commit(&self) -> bool {
-        self.waiter.is_some() && self.maybe_appended.load(Ordering::Relaxed)
+        self.waiter.is_some() && self.delivery.may_be_appended()
     }
 
     /// Waits for its response; `None` if it has no effect. It is not resubmitted, so this never
