@@ -91,7 +91,7 @@ impl Driver<'_> {
                         messages.push(tell_to_compare(self.consensus.links(), peer));
                     }
                     Action::Start(None) => task = Box::pin(pending()),
-                    Action::Start(Some(next)) => task = Box::pin(self.perform(next, state.trust)),
+                    Action::Start(Some(next)) => task = Box::pin(self.perform(next, state)),
                 }
             }
             drop(suspected_by.take());
@@ -133,6 +133,8 @@ impl Driver<'_> {
             is_lone: peers(self.state, self.me()).is_empty(),
             has_waited: self.shared.lock().attempts.has_waited(),
             veto: veto(self.config, &self.repair.record.borrow()),
+            is_starting: false,
+            is_futile: false,
         }
     }
 
@@ -156,14 +158,14 @@ impl Driver<'_> {
         }
     }
 
-    async fn perform(&self, task: Task, trust: Trust) -> Event {
+    async fn perform(&self, task: Task, state: State) -> Event {
         let received = self.shared.lock().received.take();
         let ended = match (task, received) {
             (Task::Install, Some(received)) => self.install(received).await,
             (_, received) => {
                 // Dropping it removes its files.
                 drop(received.map(|it| tokio::task::spawn_blocking(|| drop(it))));
-                self.perform_other(task, trust).await
+                self.perform_other(task, state).await
             }
         };
         ended.unwrap_or_else(|error| {
@@ -172,7 +174,7 @@ impl Driver<'_> {
         })
     }
 
-    async fn perform_other(&self, task: Task, trust: Trust) -> Result<Event, TaskError> {
+    async fn perform_other(&self, task: Task, state: State) -> Result<Event, TaskError> {
         let engine = self.engine.clone();
         match task {
             Task::Recheck => {
@@ -193,6 +195,7 @@ impl Driver<'_> {
             }
             Task::Download(donor) => self.download(donor).await?,
             Task::Install => unreachable!("a download precedes it"),
+            Task::Reopen | Task::GiveUp(_) => unreachable!("the store is open"),
             Task::Correct(_) => {
                 let damage = engine.damage().borrow().clone();
                 let path = damage.as_ref().and_then(|error| error.damaged_segment());
@@ -201,7 +204,7 @@ impl Driver<'_> {
             Task::Resume(_) => return Ok(self.resume().await),
             Task::Compare => {
                 return Ok(tokio::select! {
-                    compared = self.compare(trust) => compared,
+                    compared = self.compare(state) => compared,
                     () = self.resume_until_stuck() => Event::Failed,
                 });
             }
@@ -211,7 +214,7 @@ impl Driver<'_> {
                     let text = super::describe(obstacle, failure.take(), &engine.directory());
                     // A member that only awaits a routine comparison has nothing to report.
                     let is_routine =
-                        trust == Trust::Uncompared && obstacle == Obstacle::TooFewPeers;
+                        state.trust == Trust::Uncompared && obstacle == Obstacle::TooFewPeers;
                     if !is_routine && attempts.reminder.is_due() {
                         tracing::error!(obstacle = text, "the state is not repaired yet");
                     }
@@ -234,22 +237,18 @@ impl Driver<'_> {
         survey
     }
 
-    async fn compare(&self, trust: Trust) -> Event {
+    async fn compare(&self, state: State) -> Event {
         // Without a leader it cannot catch up, and its peers may only be out of its reach.
         if self.consensus.status().leader == 0 {
             return Event::Failed;
         }
         let survey = self.survey().await;
-        let has_waited = self.shared.lock().attempts.has_waited();
-        // Hashing reads the whole store of every member, so it needs the prospect of a result.
-        let may_decide = (survey.revisions().count() + 1) * 2 > survey.responses.len() + 1;
-        if !(may_decide || (trust == Trust::Unverified && has_waited)) {
+        if !state.is_worth_comparing(survey.revisions().count(), survey.responses.len()) {
             return Event::Failed;
         }
         // A diverged member may have more revisions than the others.
         let revision = self.state.store().revision().min(survey.revision());
-        // A paced hash of a large store outlasts the RPC's timeout, so only the first try is paced.
-        let paced = trust == Trust::Uncompared && !has_waited;
+        let paced = state.paces_comparison();
         let question = pb::HashQuestion { revision, paced, ..Default::default() };
         let (own, peers) = tokio::join!(
             local_hash(self.state, question),

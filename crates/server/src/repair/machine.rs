@@ -10,6 +10,7 @@
 //! apply has paused   -> Resume
 //! it is not trusted  -> Compare
 //! anything fails     -> Wait, and begin again
+//! at a start         -> the same, but it ends with Reopen or GiveUp
 //! ```
 //!
 //! Only a checksum proves damage. A majority of hashes does not, because members copy their states
@@ -35,6 +36,21 @@ pub(super) struct Facts {
     pub has_waited: bool,
     /// Why no automatic repair may begin now.
     pub veto: Option<Obstacle>,
+    /// The store does not open, so Raft has not started.
+    pub is_starting: bool,
+    /// No further attempt of this start can succeed: the member is removed, or its disk has failed.
+    pub is_futile: bool,
+}
+
+impl Facts {
+    /// Whether a change from `before` may call for another task.
+    fn has_news(self, before: Self, task: Option<Task>) -> bool {
+        // A comparison resumes a paused apply by itself.
+        let pause_matters = task != Some(Task::Compare);
+        self.is_unreadable != before.is_unreadable
+            || self.is_lone != before.is_lone
+            || (pause_matters && self.is_paused != before.is_paused)
+    }
 }
 
 /// Work that takes time. The driver reports its end with an [`Event`].
@@ -58,6 +74,10 @@ pub(super) enum Task {
     /// unfit deltas would otherwise keep cancelling the comparison that they ask for.
     Compare,
     Wait(Obstacle),
+    /// Ends the repair of a start, because the files have changed. The store is opened again.
+    Reopen,
+    /// Ends the repair of a start, and with it the process.
+    GiveUp(Obstacle),
 }
 
 #[derive(Clone, Debug)]
@@ -73,6 +93,8 @@ pub(super) enum Event {
     /// The task has ended, with or without success.
     Done,
     Failed,
+    /// The donor does not know this data dir, and will not give it a state.
+    Refused,
     Surveyed(Vec<Peer>),
     Compared(KvHash, Vec<Peer>),
     /// A value that had to be fetched shows that this member or its proposer has diverged.
@@ -127,9 +149,7 @@ pub(super) fn step(mut state: State, facts: Facts, event: Event) -> (State, Vec<
         state.restart_clock(&mut actions);
     }
     state.is_only_copy &= facts.is_unreadable;
-    let is_comparing = state.task == Some(Task::Compare);
-    let concerns = |it: Facts| (it.is_unreadable, it.is_lone, it.is_paused && !is_comparing);
-    let mut has_news = concerns(facts) != concerns(before) || state.task.is_none();
+    let mut has_news = state.task.is_none() || facts.has_news(before, state.task);
     match event {
         Event::Observed => {}
         Event::Suspected { leaves_service } => {
@@ -186,10 +206,24 @@ impl State {
         self.trust == Trust::Diverged && self.decision != Decision::CopyKept
     }
 
+    /// Whether a comparison is worth its cost if `current` of the `peers` have a current state.
+    /// Hashing reads the whole store of every member, so it needs the prospect of a result.
+    pub fn is_worth_comparing(&self, current: usize, peers: usize) -> bool {
+        let may_have_majority = (current + 1) * 2 > peers + 1;
+        may_have_majority || (self.trust == Trust::Unverified && self.facts.has_waited)
+    }
+
+    /// Whether a comparison is paced. On a large store that outlasts the RPC's timeout, so only the
+    /// first attempts of a routine comparison are.
+    pub fn paces_comparison(&self) -> bool {
+        self.trust == Trust::Uncompared && !self.facts.has_waited
+    }
+
     /// Chooses the most urgent task, or none.
     fn begin(&mut self, actions: &mut Vec<Action>) -> Option<Task> {
-        // A member is alone after a forced start, by which a person has chosen this copy.
-        if self.facts.is_lone {
+        // A member is alone after a forced start, by which a person has chosen this copy. But it
+        // may yet fail to open it.
+        if self.facts.is_lone && !self.facts.is_starting {
             self.decision = Decision::None;
             self.record(Trust::Trusted, actions);
         }
@@ -227,13 +261,11 @@ impl State {
                 self.decision = Decision::None;
                 self.has_differed = false;
                 self.record(Trust::Unverified, actions);
-                self.restart_clock(actions);
-                None
+                self.after_repair(actions)
             }
             (Task::Correct(_), Event::Done) => {
                 self.count_repair(actions);
-                self.restart_clock(actions);
-                None
+                self.after_repair(actions)
             }
             (Task::Correct(obstacle), Event::Failed) => Some(self.wait(obstacle)),
             (Task::Resume(obstacle), Event::Resumed { is_stuck, has_fetched }) => {
@@ -246,9 +278,17 @@ impl State {
                 self.after_comparison(own, &peers, actions)
             }
             (Task::Compare, Event::Failed) => self.after_verdict(Obstacle::TooFewPeers),
+            (Task::Download(_), Event::Refused) => {
+                Some(self.correct_or_wait(Obstacle::NotJoined, actions))
+            }
             (_, Event::Failed) => Some(self.correct_or_wait(Obstacle::Failure, actions)),
             (task, event) => unreachable!("{task:?} cannot end with {event:?}"),
         }
+    }
+
+    fn after_repair(&mut self, actions: &mut Vec<Action>) -> Option<Task> {
+        self.restart_clock(actions);
+        self.facts.is_starting.then_some(Task::Reopen)
     }
 
     /// The rule that keeps every readable state. A diverged one may hold the only right version of
@@ -259,17 +299,31 @@ impl State {
     }
 
     fn after_survey(&mut self, peers: &[Peer], actions: &mut Vec<Action>) -> Option<Task> {
-        let Facts { is_unreadable, has_waited, veto, .. } = self.facts;
+        let Facts { is_unreadable, has_waited, .. } = self.facts;
         self.is_only_copy = is_unreadable && is_only_copy(peers, has_waited);
-        let obstacle = match (choose_donor(peers, has_waited), veto) {
-            _ if !self.may_replace() && !is_unreadable => return None,
-            _ if !self.may_replace() => Obstacle::DivergedAndDamaged,
-            (Err(obstacle), Some(Obstacle::Cooldown)) if self.is_only_copy => obstacle,
-            (_, Some(veto)) if self.decision == Decision::None => veto,
-            (Ok(donor), _) => return Some(Task::Download(donor)),
-            (Err(obstacle), _) => obstacle,
-        };
-        Some(self.correct_or_wait(obstacle, actions))
+        if !self.may_replace() && !is_unreadable {
+            return None;
+        }
+        Some(match self.permitted_donor(peers) {
+            Ok(donor) => Task::Download(donor),
+            Err(obstacle) => self.correct_or_wait(obstacle, actions),
+        })
+    }
+
+    fn permitted_donor(&self, peers: &[Peer]) -> Result<u64, Obstacle> {
+        let Facts { has_waited, is_lone, veto, .. } = self.facts;
+        // No veto stops a person's decision. Without a donor, a cooldown is not what is in the way.
+        let veto = veto.filter(|veto| {
+            self.decision == Decision::None && !(*veto == Obstacle::Cooldown && self.is_only_copy)
+        });
+        if !self.may_replace() {
+            return Err(if is_lone {
+                veto.unwrap_or(Obstacle::NoDonor)
+            } else {
+                Obstacle::DivergedAndDamaged
+            });
+        }
+        veto.map_or_else(|| choose_donor(peers, has_waited), Err)
     }
 
     /// A correction can be wrong, so it is the last resort. But it follows *any* obstacle in the
@@ -289,8 +343,23 @@ impl State {
         Task::Correct(obstacle)
     }
 
+    /// Whether a start ends here. Its process then exits, which is louder than a wait.
+    fn gives_up(&self, obstacle: Obstacle) -> bool {
+        let is_final = match obstacle {
+            Obstacle::Off | Obstacle::Exhausted => true,
+            // A peer that lags refuses too, and peers that are damaged themselves allow a
+            // correction.
+            Obstacle::NotJoined | Obstacle::DivergedAndDamaged => self.facts.has_waited,
+            _ => false,
+        };
+        self.facts.is_starting && (is_final || self.facts.is_lone || self.facts.is_futile)
+    }
+
     /// Apply goes on between two attempts, as far as it can.
     fn wait(&self, obstacle: Obstacle) -> Task {
+        if self.gives_up(obstacle) {
+            return Task::GiveUp(obstacle);
+        }
         if self.facts.is_paused { Task::Resume(Some(obstacle)) } else { Task::Wait(obstacle) }
     }
 

@@ -36,6 +36,11 @@ pub(super) enum Obstacle {
          the proposer is lost, --force-new-cluster continues without this write"
     )]
     NoValue,
+    #[error(
+        "this data dir has never joined the cluster, so its peers cannot repair it. If they serve, \
+         move it aside, and restore the backup here again, or replace this member (rusd replace NAME)"
+    )]
+    NotJoined,
     #[error("the last attempt has failed, and is repeated")]
     Failure,
 }

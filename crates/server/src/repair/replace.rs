@@ -10,7 +10,7 @@
 //! | `member` becomes `member.damaged`, and `member.rejoin` `member` | [`finish_replacement`] |
 
 use super::obstacle::Obstacle;
-use super::startup::{NOT_JOINED, has_not_joined};
+use super::startup::has_not_joined;
 use super::survey::Survey;
 use super::{Attempts, StartupRepair, initial_member, is_damaged, peers};
 use crate::Server;
@@ -148,7 +148,7 @@ impl StartupRepair<'_> {
                 return Err(failed(&self.directory, "an operator has removed this member"));
             }
             if refusals * 2 > peers.len() && attempts.has_waited() {
-                return Err(failed(&self.directory, NOT_JOINED));
+                return Err(failed(&self.directory, Obstacle::NotJoined));
             }
             if self.record.must_rejoin && self.record.replacement.is_none() {
                 reason += ". If the log is intact, `rusd rejoin --cancel` keeps the ID";

@@ -214,7 +214,7 @@ impl<'a> StartupRepair<'a> {
         store.map_or(Ok(()), |store| run_blocking(|| store.engine.close())).and(reopens)
     }
 
-    /// Runs the state machine until the files have changed, or it is time to try them again.
+    /// Runs the state machine. Returns whether the store should be opened again.
     async fn drive(
         &mut self,
         store: Option<&LogOnlyStore>,
@@ -226,33 +226,28 @@ impl<'a> StartupRepair<'a> {
         let mut event = Event::Observed;
         let (mut peers, mut received, mut failure) = (Vec::new(), None, None);
         loop {
-            let is_replaced = matches!(
-                (state.task, &event),
-                (Some(Task::Install | Task::Correct(_)), Event::Done)
-            );
             let facts = Facts {
                 is_unreadable: true,
                 is_lone: store.is_none(),
                 has_waited: attempts.has_waited(),
                 veto: veto(self.config, &self.record),
+                is_starting: true,
+                is_futile: self.is_removed(&peers)
+                    || store.is_some_and(|store| store.engine.failure().borrow().is_some()),
                 ..Facts::default()
             };
             let (next, actions) = step(state, facts, event);
             state = next;
             for action in actions {
                 if let Action::Record { trust, is_repair } = action {
-                    // A forced start trusts its copy, but it may yet fail to open it.
-                    let saved = self.record.trust.unwrap_or(Trust::Trusted);
-                    let stays = trust == Trust::Trusted || saved == Trust::Diverged;
-                    self.record.set_trust(if stays { saved } else { trust }, is_repair);
+                    self.record.set_trust(trust, is_repair);
                     self.record.save(&self.directory)?;
                 }
             }
-            if is_replaced {
-                return Ok(true);
-            }
             let ended: Result<Event, TaskError> =
                 match (state.task.expect("it is unreadable"), store) {
+                    // Only opening the store reads all of it, and that is too costly for each
+                    // attempt.
                     (Task::Recheck, _) if attempts.since.elapsed() > REOPEN_INTERVAL => {
                         return Ok(true);
                     }
@@ -291,25 +286,13 @@ impl<'a> StartupRepair<'a> {
                         installed.map(|()| Event::Done).map_err(Into::into)
                     }
                     (Task::Correct(_), _) => Ok(correct_segment(Some(segment)).await),
+                    (Task::Reopen, _) => return Ok(true),
+                    (Task::GiveUp(obstacle), _) => {
+                        self.give_up(&describe(obstacle, failure.take(), &self.directory));
+                        return Ok(false);
+                    }
                     (Task::Wait(obstacle), _) => {
-                        let is_refused =
-                            matches!(&failure, Some(TaskError::Peer(it)) if has_not_joined(it));
-                        let is_final = store
-                            .is_none_or(|it| it.engine.failure().borrow().is_some())
-                            || self.is_removed(&peers)
-                            || matches!(obstacle, Obstacle::Off | Obstacle::Exhausted)
-                            || (attempts.has_waited()
-                                && (is_refused || obstacle == Obstacle::DivergedAndDamaged));
-                        let text = if is_refused {
-                            NOT_JOINED.into()
-                        } else {
-                            describe(obstacle, failure.take(), &self.directory)
-                        };
-                        if is_final {
-                            self.give_up(&text);
-                            return Ok(false);
-                        }
-                        failure = None;
+                        let text = describe(obstacle, failure.take(), &self.directory);
                         (self.waiting)(Some(format!("the state is not repaired yet: {text}")));
                         tokio::time::sleep(attempts.next_delay(obstacle)).await;
                         Ok(Event::Done)
@@ -317,8 +300,10 @@ impl<'a> StartupRepair<'a> {
                     (task, _) => unreachable!("{task:?} needs an open store, or peers"),
                 };
             event = ended.unwrap_or_else(|error| {
+                let is_refused =
+                    matches!(&error, TaskError::Peer(status) if has_not_joined(status));
                 failure = Some(error);
-                Event::Failed
+                if is_refused { Event::Refused } else { Event::Failed }
             });
         }
     }
@@ -329,7 +314,3 @@ impl<'a> StartupRepair<'a> {
 pub(super) fn has_not_joined(status: &tonic::Status) -> bool {
     status.code() == tonic::Code::PermissionDenied
 }
-
-pub(super) const NOT_JOINED: &str = "this data dir has never joined the cluster, so its peers \
-    cannot repair it. If they serve, move it aside, and restore the backup here again, or \
-    replace this member (rusd replace NAME)";
