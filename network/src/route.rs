@@ -12,7 +12,7 @@ use parking_lot::Mutex;
 use rusd_transport::limits::{
     CONNECTION_WINDOW_BYTES, MAX_ERROR_RESETS, MAX_RESPONSE_HEADER_BYTES, PEER_STREAM_WINDOW_BYTES,
 };
-use rusd_transport::{Cork, Dialer};
+use rusd_transport::{Cork, DialError, Dialer};
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
@@ -186,7 +186,14 @@ pub(crate) fn connect(
         async move {
             let (dialer, urls, closer, redial) = &*shared;
             let dialer = dialer.clone().skipping(redial.wrong_servers.load(Relaxed));
-            let stream = dialer.dial(urls).await?;
+            let stream = dialer.dial(urls).await.inspect_err(|error| {
+                // With TLS, a wrong server shows in the handshake already.
+                if let Some(DialError::Tls(_) | DialError::TlsAlert(_) | DialError::NotTls) =
+                    DialError::of(error)
+                {
+                    redial.wrong_servers.fetch_add(1, Relaxed);
+                }
+            })?;
             stream.fail_when_stalled(timeouts.stall);
             let close = closer.lock().child_token();
             *redial.close.lock() = close.clone();
