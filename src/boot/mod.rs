@@ -57,6 +57,7 @@ use rusd_server::access::TokensError;
 use rusd_server::background::corruption;
 use rusd_server::background::publish::{self, PublishError};
 use rusd_server::consensus::{StartError, peer_diagnosis};
+use rusd_server::repair::Condition;
 use rusd_storage::StorageError;
 use rusd_storage::types::LogPosition;
 use rusd_transport::{Dialer, Port};
@@ -461,25 +462,14 @@ async fn serve_clients(
             listeners.serve_clients(client, client_http);
         }
     };
-    // A pod's readiness probe keeps clients away. The pod may have the last copy of the data, which
-    // serializable reads and `snapshot save` can get without a quorum.
-    let without_quorum = async {
-        if server.config.is_orchestrated
-            && committed.is_some()
-            && !server.config.initial_corrupt_check
-        {
-            tokio::time::sleep(server.consensus.timeouts().stall).await;
-            wait_for(|| {
-                server.state.applied() >= committed && server.consensus.status().leader == 0
-            })
-            .await;
-            open_ports();
-        }
+    let before_ready = async {
+        needs_ports_early(server, committed).await;
+        open_ports();
         std::future::pending().await
     };
     let is_ready = tokio::select! {
         is_ready = get_ready(server, committed, canary, stop, progress) => is_ready,
-        failed = without_quorum => failed,
+        failed = before_ready => failed,
     };
     if is_ready? {
         ignored_flags::warn(&server.config, server.identity.member_id, &server.state);
@@ -490,6 +480,23 @@ async fn serve_clients(
         stop.cancelled().await;
     }
     Ok(())
+}
+
+/// Resolves if an operator needs the client ports of a member that may never get ready.
+async fn needs_ports_early(server: &Server, committed: Option<LogPosition>) {
+    tokio::time::sleep(server.consensus.timeouts().stall).await;
+    // A pod's readiness probe keeps clients away. The pod may have the last copy of the data, which
+    // serializable reads and `snapshot save` can get without a quorum.
+    let is_guarded = server.config.is_orchestrated
+        && committed.is_some()
+        && !server.config.initial_corrupt_check;
+    wait_for(|| {
+        // A diverged member refuses snapshots, so it may not catch up before `accept-majority`.
+        let is_needed = server.repair.condition() == Condition::Diverged
+            || (is_guarded && server.consensus.status().leader == 0);
+        is_needed && server.state.applied() >= committed
+    })
+    .await;
 }
 
 /// Catches up, and publishes this member. Returns false if it is stopped first.
