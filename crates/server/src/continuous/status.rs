@@ -172,7 +172,7 @@ pub(super) enum StepError {
     Archive(#[from] ArchiveError),
     #[error(transparent)]
     Server(#[from] Error),
-    #[error("this member is corrupt, and uploads nothing")]
+    #[error("this member is corrupt, and neither uploads nor verifies")]
     Corrupt,
     #[error("this member is running out of space, and compaction can't wait for the base")]
     Quota,

@@ -176,6 +176,10 @@ async fn verify(
     let session = Session::open(config, server).await?;
     // A follower that is catching up might be before the first base.
     server.read.linearizable().await?;
+    // A wrong state would make a good backup look damaged.
+    if crate::repair::may_be_wrong(server) {
+        return Err(StepError::Corrupt);
+    }
     let state = server.consensus.pinned_state().await?;
     let (scratch, also) = (server.config.data_dir.clone(), server.config.data_dir.clone());
     let live = session.run(move |_, _| StateDigest::of_pinned(&state, &also)).await?;
