@@ -9,6 +9,7 @@
 //! connection. So each stream gets a task of its own unless the service has marked it as small,
 //! and a small call that turns out to be large moves to one with [`leave_connection`].
 
+use crate::stream_task;
 use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use std::cell::Cell;
@@ -125,7 +126,7 @@ impl<F: Future<Output = ()> + Send + 'static> hyper::rt::Executor<F> for SmallCa
         if is_small && self.0.ready.lock().arrived.len() < ARRIVED_MAX {
             self.0.add(|ready| ready.arrived.push_back(stream));
         } else {
-            tokio::spawn(stream);
+            stream_task::spawn(stream);
         }
     }
 }
@@ -134,7 +135,8 @@ impl SmallCalls {
     /// Marks the request that the service is just returning a future for. hyper passes that future
     /// to the executor before it calls the service again.
     pub fn mark_small(&self) {
-        self.0.is_next_small.store(true, Ordering::Relaxed);
+        let was_marked = self.0.is_next_small.swap(true, Ordering::Relaxed);
+        debug_assert!(!was_marked, "hyper has not executed the last small call");
     }
 
     /// Runs `connection` and its small calls. Those that remain when it ends are cancelled, like
@@ -248,7 +250,7 @@ impl Runner {
             return;
         }
         if let Some(call) = slot.call.take().filter(|_| is_pending) {
-            tokio::spawn(call);
+            stream_task::spawn(call);
         }
         self.free.push(index);
     }
