@@ -16,7 +16,7 @@ use rusd_config::{Config, DROP_IN_BACKUPS};
 use rusd_storage::engine::write_synced;
 use std::fs;
 use std::io;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 /// The note of a member with these flags; `None` without `--rusd-drop-in`.
 pub fn note_of(config: &Config) -> Option<String> {
@@ -46,45 +46,58 @@ pub fn note(backup_dir: Option<&Path>) -> String {
 /// The disk fails.
 pub fn set_note(member_dir: &Path, note: Option<&str>) -> Result<(), IdentityError> {
     assert!(super::exists(member_dir), "without an identity the note would pass for etcd's data");
-    let snap = member_dir.join("snap");
-    let path = snap.join("db");
     if super::holds_etcd(member_dir) {
         return Ok(());
     }
-    let is_current = match note {
-        Some(note) => fs::read(&path).is_ok_and(|found| found == note.as_bytes()),
-        // A directory with other files is not the note's.
-        None => !path.exists() || fs::read_dir(&snap).is_ok_and(|all| all.count() > 1),
-    };
-    if is_current {
-        return Ok(());
+    match note {
+        Some(note) => add_note(member_dir, note),
+        None => remove_note(member_dir),
     }
-    // etcd could start in a `snap` without the note, so that directory comes and goes as a whole.
+}
+
+/// etcd could start in a `snap` without the note, so that directory comes and goes as a whole,
+/// through this path.
+fn staging_path(member_dir: &Path) -> PathBuf {
     let staged = member_dir.join("snap.tmp");
     // If a leftover stays, the next step fails.
     let _ = fs::remove_dir_all(&staged);
-    match note {
-        Some(note) => {
-            make_directory(&staged)?;
-            write_synced(&staged.join("db"), note.as_bytes()).map_err(failed("write", &path))?;
-            sync_dir(&staged)?;
-            if snap.is_dir() {
-                fs::rename(staged.join("db"), &path).map_err(failed("replace", &path))?;
-                fs::remove_dir(&staged).map_err(failed("remove", &staged))?;
-                sync_dir(&snap)?;
-            } else {
-                // It may be missing after a crash.
-                let _ = fs::remove_file(&snap);
-                fs::rename(&staged, &snap).map_err(failed("create", &snap))?;
-            }
-        }
-        None => {
-            fs::rename(&snap, &staged).map_err(failed("remove", &snap))?;
-            block_etcd(&snap)?;
-            fs::remove_file(staged.join("db")).map_err(failed("remove", &path))?;
-            fs::remove_dir(&staged).map_err(failed("remove", &staged))?;
-        }
+    staged
+}
+
+fn add_note(member_dir: &Path, note: &str) -> Result<(), IdentityError> {
+    let snap = member_dir.join("snap");
+    let path = snap.join("db");
+    if fs::read(&path).is_ok_and(|found| found == note.as_bytes()) {
+        return Ok(());
     }
+    let staged = staging_path(member_dir);
+    make_directory(&staged)?;
+    write_synced(&staged.join("db"), note.as_bytes()).map_err(failed("write", &path))?;
+    sync_dir(&staged)?;
+    if snap.is_dir() {
+        fs::rename(staged.join("db"), &path).map_err(failed("replace", &path))?;
+        fs::remove_dir(&staged).map_err(failed("remove", &staged))?;
+        sync_dir(&snap)?;
+    } else {
+        // It may be missing after a crash.
+        let _ = fs::remove_file(&snap);
+        fs::rename(&staged, &snap).map_err(failed("create", &snap))?;
+    }
+    sync_dir(member_dir)
+}
+
+fn remove_note(member_dir: &Path) -> Result<(), IdentityError> {
+    let snap = member_dir.join("snap");
+    let path = snap.join("db");
+    // A directory with other files is not the note's.
+    if !path.exists() || fs::read_dir(&snap).is_ok_and(|all| all.count() > 1) {
+        return Ok(());
+    }
+    let staged = staging_path(member_dir);
+    fs::rename(&snap, &staged).map_err(failed("remove", &snap))?;
+    block_etcd(&snap)?;
+    fs::remove_file(staged.join("db")).map_err(failed("remove", &path))?;
+    fs::remove_dir(&staged).map_err(failed("remove", &staged))?;
     sync_dir(member_dir)
 }
 
