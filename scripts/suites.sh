@@ -106,7 +106,7 @@ build_beside_etcd() { build_tests; }
 run_beside_etcd() { COPY_FAULTS=${LONG:+200} cargo_test --test beside_etcd; }
 
 # The simulator preloads a library, so it needs a build with glibc.
-build_sim() { cargo_test --no-run && { ! is_long || make build; }; }
+build_sim() { cargo_test --no-run && { [ "${SEEDS:-}" = 0 ] || scripts/last-release.sh; } && { ! is_long || make build; }; }
 run_sim() {
     # The first run replays a few fixed seeds.
     if is_long; then

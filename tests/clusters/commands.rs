@@ -9,7 +9,7 @@ use rusd_testkit::process::{RunOutput, run};
 use rusd_testkit::{TEST_TIMEOUT, eventually, rusd};
 use std::process::Command;
 
-fn rusd_at(cluster: &Cluster, line: &str) -> RunOutput {
+pub fn rusd_at(cluster: &Cluster, line: &str) -> RunOutput {
     let mut command = command(cluster, &line.split(' ').collect::<Vec<_>>());
     command.current_dir(cluster.root());
     run(command, TEST_TIMEOUT)
@@ -28,7 +28,7 @@ fn doctor(cluster: &Cluster) -> RunOutput {
     run(command, TEST_TIMEOUT)
 }
 
-async fn fails_with(text: &str, command: impl Fn() -> RunOutput) {
+pub async fn fails_with(text: &str, command: impl Fn() -> RunOutput) {
     eventually(text, || async {
         Some(command()).filter(|ended| ended.code == Some(1) && ended.stdout.contains(text))
     })

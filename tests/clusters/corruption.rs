@@ -5,66 +5,22 @@ use bytes::Bytes;
 use prost::Message;
 use rusd::pb::etcdserverpb as pb;
 use rusd::server::background::self_check::{self, ScrubPace};
-use rusd_storage::command::{ApplyResult, Proposal, Put, proposal::Command};
-use rusd_storage::engine::{FrameId, LogEntry};
-use rusd_storage::raft::{Options, ResultSink, open};
-use rusd_storage::types::LogPosition;
+use rusd_storage::command::{Proposal, Put, proposal::Command};
+use rusd_storage::engine::FrameId;
+use rusd_storage::raft::{Options, open};
 use rusd_testkit::client::Client;
 use rusd_testkit::cluster::Cluster;
 use rusd_testkit::eventually;
 use rusd_testkit::operator::{
     QUICK, add_with_retry, ctl, id_of, remove_with_retry, retry, start_joining, wait_equal,
 };
+use rusd_testkit::store::{ResultCollector, altered::alter};
 use rusd_testkit::writer::Writer;
-use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio_util::sync::CancellationToken;
 
 const CORRUPT: i32 = pb::AlarmType::Corrupt as i32;
-
-struct NullSink;
-
-impl ResultSink for NullSink {
-    fn applied(&self, _: u64, _: u64, _: LogPosition, _: ApplyResult) {}
-    fn advanced(&self, _: LogPosition) {}
-}
-
-/// Alters one put in the log of a member that is down and hasn't applied this put durably. All
-/// checksums are right afterwards.
-pub fn alter(data_dir: &Path, with: impl Fn(Put) -> Vec<u8>) {
-    let opened = open(
-        &data_dir.join("member"),
-        Options { memory_bytes: 64 << 20, ..Options::default() },
-        Arc::new(NullSink),
-    )
-    .expect("it opens");
-    let (oldest, last) = opened.engine.log_bounds().0.expect("it has a log");
-    let first = opened.state.applied().map_or(oldest, |applied| applied.index + 1);
-    let mut entries = opened.engine.read_log(first, last.index + 1, usize::MAX).expect("readable");
-    let at = entries
-        .iter_mut()
-        .position(|entry| altered(entry, &with))
-        .expect("a put that isn't applied yet");
-    let (sender, done) = std::sync::mpsc::channel();
-    let (after, results) = (sender.clone(), entries.split_off(at));
-    opened
-        .engine
-        .truncate(first + at as u64, Box::new(move |result| sender.send(result).expect("awaited")));
-    opened.engine.append(results, Box::new(move |result| after.send(result).expect("awaited")));
-    (0..2).for_each(|_| done.recv().expect("answered").expect("durable"));
-    opened.engine.close().expect("it closes");
-}
-
-fn altered(entry: &mut LogEntry, with: &impl Fn(Put) -> Vec<u8>) -> bool {
-    if entry.body.first().is_none_or(|byte| *byte == 0) {
-        return false;
-    }
-    let proposal = Proposal::decode(entry.body.clone()).expect("a proposal");
-    let Some(Command::Put(put)) = proposal.command else { return false };
-    entry.body = with(put).into();
-    true
-}
 
 /// Changes the value, like a bug that makes members apply the same entry differently.
 fn wrong(put: Put) -> Vec<u8> {
@@ -203,8 +159,12 @@ async fn a_member_that_checks_itself_finds_damage() {
     }
     cluster.terminate(0).await;
     let options = Options { memory_bytes: 64 << 20, ..Options::default() };
-    let opened = open(&cluster.members[0].data_dir.join("member"), options, Arc::new(NullSink))
-        .expect("it opens");
+    let opened = open(
+        &cluster.members[0].data_dir.join("member"),
+        options,
+        Arc::new(ResultCollector::default()),
+    )
+    .expect("it opens");
     let (engine, measures, mut failure) =
         (opened.engine.clone(), opened.engine.measures(), opened.engine.failure());
     let pace = ScrubPace {

@@ -1,7 +1,7 @@
 //! Self-repair: damaged state is fetched, a damaged log gets a new member id, and the only copy
 //! serves what it can. `make check ONLY=repair` shows the first test.
 
-use crate::corruption::{alarms, alter, altered_cluster};
+use crate::corruption::{alarms, altered_cluster};
 use prost::Message;
 use rusd::pb::etcdserverpb as pb;
 use rusd_identity::repair_record::RepairRecord;
@@ -10,6 +10,7 @@ use rusd_testkit::client::{Client, channel, http_request};
 use rusd_testkit::cluster::Cluster;
 use rusd_testkit::operator::{QUICK, id_of, retry, wait_equal};
 use rusd_testkit::process::{RunOutput, run};
+use rusd_testkit::store::altered::alter;
 use rusd_testkit::values::incompressible;
 use rusd_testkit::writer::Writer;
 use rusd_testkit::{TEST_TIMEOUT, eventually, rusd, swaps};

@@ -1,7 +1,6 @@
 //! Mixed-version clusters: releases differ in the peer protocol they announce and in the commands
 //! they support.
 
-use crate::corruption::alter;
 use pb::downgrade_request::DowngradeAction::{Cancel, Enable, Validate};
 use prost::Message;
 use rusd::pb::etcdserverpb as pb;
@@ -10,6 +9,7 @@ use rusd_testkit::client::Client;
 use rusd_testkit::cluster::Cluster;
 use rusd_testkit::eventually;
 use rusd_testkit::operator::{CALM, QUICK, grow, newcomer, retry, start_joining, wait_equal};
+use rusd_testkit::store::altered::alter;
 use rusd_testkit::swaps::{
     KEY, delta_bytes, pod, swap, uses_deltas, wait_for_delta, wait_for_purge,
 };

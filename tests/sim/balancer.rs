@@ -5,18 +5,17 @@
 //! Any other failure loses the write.
 
 use crate::checks::{REQUEST_TIMEOUT, RETRY_DELAY};
-use crate::cluster::{Cluster, client_url, host, name};
+use crate::cluster::{Cluster, client_url, name};
 use bytes::Bytes;
 use futures::future::join_all;
 use futures::stream::{FuturesUnordered, StreamExt};
 use h2::client::{ResponseFuture, SendRequest};
 use prost::Message;
 use rusd::pb::etcdserverpb::PutRequest;
-use rusd_sim::protocol::address;
+use rusd_testkit::client::dialer;
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::time::Instant;
-use tokio::net::TcpStream;
 use tokio::time::{sleep, timeout};
 
 struct Balancer {
@@ -90,6 +89,9 @@ impl Balancer {
                     return None;
                 }
             };
+            if crate::checks::is_overtaken_by_auth_change(&error) {
+                return None;
+            }
             if !error.ends_with("rpc not supported for learner") {
                 return Some((seat, error));
             }
@@ -129,7 +131,7 @@ impl Balancer {
 }
 
 async fn connect(seat: usize) -> Option<SendRequest<Bytes>> {
-    let stream = TcpStream::connect((address(host(seat)), 2379)).await.ok()?;
+    let stream = dialer().for_clients().dial(&[client_url(seat)]).await.ok()?;
     let (sender, mut connection) = h2::client::handshake(stream).await.ok()?;
     let mut pings = connection.ping_pong()?;
     tokio::spawn(connection);

@@ -5,6 +5,7 @@ use crate::cluster::{Cluster, Seats, connect, name, names, request, request_over
 use crate::status;
 use rusd::pb::etcdserverpb::{HashKvRequest, SnapshotRequest};
 use rusd_network::timeouts::PEER_STARTUP_TIMEOUT;
+use rusd_testkit::client::Client;
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
@@ -102,8 +103,15 @@ pub async fn writes_through(cluster: &Cluster, seats: &[usize]) {
 
 /// Writes through one member.
 pub async fn write(seat: usize) -> Result<(), String> {
-    request(seat, REQUEST_TIMEOUT, async |client| client.put("other/alive", "yes").await.map(drop))
-        .await
+    let put = async |client: Client| client.put("other/alive", "yes").await.map(drop);
+    let written = request(seat, REQUEST_TIMEOUT, put).await;
+    written.or_else(|error| if is_overtaken_by_auth_change(&error) { Ok(()) } else { Err(error) })
+}
+
+/// Whether a write was applied, but refused because the users had changed since it was proposed.
+/// etcd does that too, and its client repeats the write.
+pub fn is_overtaken_by_auth_change(error: &str) -> bool {
+    error.ends_with("revision of auth store is old") || error.ends_with("user name is empty")
 }
 
 /// Has a member read all of its state.
@@ -172,7 +180,7 @@ pub async fn monitor(cluster: &Cluster) {
             if header.member_id == status.leader && *leaders.entry(term).or_insert(seat) != seat {
                 cluster.violation(format!("{} lead term {term}", names(&[leaders[&term], seat])));
             }
-            let Some(hash) = hash else { continue };
+            let Some(hash) = hash.filter(|_| !cluster.seats[seat].differs.get()) else { continue };
             let range = (hash.compact_revision, hash.hash_revision);
             let (first, expected) = *hashes.entry(range).or_insert((seat, hash.hash));
             if hash.hash != expected {

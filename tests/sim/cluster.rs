@@ -1,18 +1,21 @@
 //! The simulated cluster as the scenario knows it: the members' processes, the active faults, and
 //! the violations so far. All tasks that use it run on one thread.
 
+use crate::checks::{self, REQUEST_TIMEOUT, RETRY_DELAY};
 use crate::leases::ReusedLeases;
+use crate::security;
 use crate::world::{World, draw_member_flags, pick};
 use rand::RngExt;
 use rand::distr::uniform::{SampleRange, SampleUniform};
 use rand::rngs::StdRng;
 use rusd_sim::control;
-use rusd_sim::protocol::{Command, Disk, DiskFault, Exit, Host, Link, TOOL_HOST, address};
-use rusd_testkit::client::{Client, channel};
+use rusd_sim::protocol::{Command, Disk, DiskFault, Exit, Host, Link, Machine, TOOL_HOST, address};
+use rusd_testkit::client::{Client, channel, http_request};
 use rusd_testkit::linearizability::clients::Members;
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
 use std::future::Future;
+use std::path::PathBuf;
 use std::time::Duration;
 
 /// A set of seats.
@@ -40,6 +43,8 @@ pub struct Seat {
     pub is_in_transition: Cell<bool>,
     /// It has served a client, so it has joined, and its vote counts.
     pub has_served: Cell<bool>,
+    /// Its state was changed to differ from the others'.
+    pub differs: Cell<bool>,
     /// How its last process has exited.
     exit_code: Cell<Option<i32>>,
     pub disk: Cell<Disk>,
@@ -57,13 +62,17 @@ pub struct Cluster {
     pub broken_links: RefCell<BTreeSet<(usize, usize)>>,
     /// Those of them that carry nothing.
     pub cut_links: RefCell<BTreeSet<(usize, usize)>>,
-    /// What the last command on the tool host has printed.
-    pub tool_output: RefCell<Option<String>>,
+    /// The exit code and the output of the last command on the tool host.
+    tool_result: RefCell<Option<(Option<i32>, String)>>,
     pub reused_leases: ReusedLeases,
     /// Whether a check has seen a write succeed.
     pub has_bootstrapped: Cell<bool>,
     /// Whether members start without the small thresholds, which multiply their syncs.
     pub has_default_sizes: Cell<bool>,
+    /// Whether the episodes have ended, and the cluster has recovered from them.
+    pub are_faults_over: Cell<bool>,
+    /// What an actor has added to the flags of all members.
+    extra_flags: RefCell<Vec<String>>,
     unknown_flags: Vec<String>,
     violations: Cell<usize>,
 }
@@ -82,11 +91,16 @@ pub fn names<'a>(seats: impl IntoIterator<Item = &'a usize>) -> String {
 }
 
 pub fn client_url(seat: usize) -> String {
-    format!("http://{}:2379", address(host(seat)))
+    format!("{}://{}:2379", security::scheme(), address(host(seat)))
+}
+
+/// The directory of a member's host.
+pub fn directory(seat: usize) -> PathBuf {
+    format!("../{}", host(seat)).into()
 }
 
 fn listen_peer_url(seat: usize) -> String {
-    format!("http://{}:2380", address(host(seat)))
+    format!("{}://{}:2380", security::scheme(), address(host(seat)))
 }
 
 /// Sends a request over a new connection. Any failure is returned as text.
@@ -115,6 +129,68 @@ pub async fn request_over<T, F: Future<Output = Result<T, tonic::Status>>>(
     }
 }
 
+/// Repeats a request on random members until it succeeds.
+pub async fn until_ok<T>(
+    cluster: &Cluster,
+    call: impl AsyncFn(Client) -> Result<T, tonic::Status>,
+) -> T {
+    retry(|| cluster.pick(&cluster.members()), call).await
+}
+
+/// Repeats a request on one member until it succeeds.
+pub async fn until_ok_at<T>(
+    seat: usize,
+    call: impl AsyncFn(Client) -> Result<T, tonic::Status>,
+) -> T {
+    retry(|| seat, call).await
+}
+
+async fn retry<T>(
+    seat: impl Fn() -> usize,
+    call: impl AsyncFn(Client) -> Result<T, tonic::Status>,
+) -> T {
+    let mut attempts = 0_u32;
+    loop {
+        match request(seat(), REQUEST_TIMEOUT, |client| call(client)).await {
+            Ok(response) => return response,
+            // This shows why an actor is stuck, without filling the timeline.
+            Err(error) if attempts >= 32 && attempts.is_power_of_two() => {
+                println!("still retrying: {error}")
+            }
+            Err(_) => {}
+        }
+        attempts += 1;
+        tokio::time::sleep(RETRY_DELAY).await;
+    }
+}
+
+/// The value of a series on a member's metrics page.
+pub async fn metric(seat: usize, series: &str) -> Option<f64> {
+    let url = client_url(seat);
+    let (_, page) =
+        tokio::time::timeout(REQUEST_TIMEOUT, http_request(&url, "GET", "/metrics", ""))
+            .await
+            .ok()??;
+    page.lines().find_map(|line| line.strip_prefix(series)?.trim().parse().ok())
+}
+
+/// A client for each seat. A connection costs more real time than a request.
+pub struct Connections(Vec<Client>);
+
+impl Connections {
+    pub fn new(cluster: &Cluster) -> Self {
+        Self((0..cluster.seats.len()).map(|seat| connect(seat, REQUEST_TIMEOUT)).collect())
+    }
+
+    pub fn to(&self, seat: usize) -> Client {
+        self.0[seat].clone()
+    }
+
+    pub fn any(&self, cluster: &Cluster) -> Client {
+        self.to(cluster.pick(&cluster.members()))
+    }
+}
+
 impl Cluster {
     /// Sets up the links and disks, and starts the initial members.
     pub fn start(world: World, random: StdRng, unknown_flags: &str) -> Self {
@@ -126,11 +202,13 @@ impl Cluster {
             configurations: RefCell::new(vec![members.clone()]),
             broken_links: RefCell::default(),
             cut_links: RefCell::default(),
-            tool_output: RefCell::default(),
+            tool_result: RefCell::default(),
             reused_leases: ReusedLeases::default(),
             unknown_flags: unknown_flags.split_terminator(',').map(String::from).collect(),
             has_bootstrapped: Cell::new(false),
             has_default_sizes: Cell::new(false),
+            are_faults_over: Cell::new(false),
+            extra_flags: RefCell::default(),
             violations: Cell::new(0),
         };
         for (seat, hardware) in cluster.world.seats.iter().enumerate() {
@@ -149,7 +227,7 @@ impl Cluster {
 
     pub fn peer_url(&self, seat: usize) -> String {
         match self.world.has_names {
-            true => format!("http://{}:2380", crate::names::host_name(seat)),
+            true => format!("{}://{}:2380", security::scheme(), crate::names::host_name(seat)),
             false => listen_peer_url(seat),
         }
     }
@@ -211,7 +289,7 @@ impl Cluster {
     pub fn execute(&self, command: Command) {
         for Exit { host, code, output } in control::execute(command) {
             if host == TOOL_HOST {
-                self.tool_output.replace(Some(output));
+                self.tool_result.replace(Some((code, output)));
                 continue;
             }
             let seat = &self.seats[usize::from(host) - 1];
@@ -270,7 +348,7 @@ impl Cluster {
         if state.is_running.get() {
             return;
         }
-        let mut drawn = draw_member_flags(&self.world, &mut self.random.borrow_mut());
+        let mut drawn = draw_member_flags(&self.world, seat, &mut self.random.borrow_mut());
         drawn.retain(|flag| !self.unknown_flags.iter().any(|unknown| flag.starts_with(unknown)));
         let segments = format!("RUSD_TEST_SEGMENT_BYTES={}", self.pick(&SEGMENT_BYTES));
         let flags = if self.has_default_sizes.get() {
@@ -284,7 +362,44 @@ impl Cluster {
         state.is_asleep.set(false);
         state.starts.set(state.starts.get() + 1);
         state.may_exit.set(is_fatal(state.disk.get()));
-        self.execute(Command::Start(host(seat), self.world.seats[seat].machine, flags));
+        let is_former = self.world.has_former_members && self.chance(0.5);
+        if is_former {
+            println!("{} runs the previous release", name(seat));
+        }
+        let start = if is_former { Command::StartFormer } else { Command::Start };
+        self.execute(start(host(seat), self.world.seats[seat].machine, flags));
+    }
+
+    /// Kills all members, and starts them with these further flags until it is called again.
+    pub async fn restart_all_with(&self, flags: Vec<String>) {
+        self.extra_flags.replace(flags);
+        for seat in self.members() {
+            self.stop(seat, Command::Kill);
+            self.restart(seat);
+        }
+        checks::recovery(self).await;
+    }
+
+    /// Runs a command on the tool host. Returns its exit code and its output. Only one may run at
+    /// a time.
+    pub async fn run_tool(&self, arguments: Vec<String>) -> (Option<i32>, String) {
+        // An earlier one may have been abandoned.
+        self.execute(Command::Kill(TOOL_HOST));
+        self.tool_result.take();
+        self.execute(Command::Start(TOOL_HOST, Machine::default(), arguments));
+        loop {
+            tokio::time::sleep(RETRY_DELAY).await;
+            if let Some(result) = self.tool_result.take() {
+                return result;
+            }
+        }
+    }
+
+    /// Waits until the faults are over.
+    pub async fn faults_end(&self) {
+        while !self.are_faults_over.get() {
+            tokio::time::sleep(RETRY_DELAY).await;
+        }
     }
 
     /// The flags of a member that don't change at each start.
@@ -298,7 +413,9 @@ impl Cluster {
             format!("--listen-peer-urls={}", listen_peer_url(seat)),
             format!("--initial-advertise-peer-urls={}", self.peer_url(seat)),
         ];
-        [own, self.seats[seat].bootstrap_flags.borrow().clone(), self.world.flags.clone()].concat()
+        let bootstrap = self.seats[seat].bootstrap_flags.borrow().clone();
+        let shared = [self.world.flags.clone(), self.extra_flags.borrow().clone()].concat();
+        [own, security::member_flags(seat), bootstrap, shared].concat()
     }
 
     /// Ends a process with [`Command::Kill`] or [`Command::PowerCut`]. It stays down.

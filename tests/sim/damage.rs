@@ -3,7 +3,7 @@
 
 use crate::balancer;
 use crate::checks::{self, RETRY_DELAY};
-use crate::cluster::{Cluster, client_url, host, name, request};
+use crate::cluster::{Cluster, client_url, directory, name, request};
 use crate::faults::{self, break_links};
 use rand::distr::{Alphanumeric, SampleString};
 use rusd_sim::protocol::{Command, Disk, DiskFault, Link};
@@ -27,10 +27,10 @@ enum Damage {
     FlippedBitsBetweenPeers,
 }
 
-pub async fn episode(cluster: &Cluster) {
+/// The cluster must have recovered. A member may join meanwhile.
+pub async fn episode(cluster: &Cluster, seat: usize) {
     use Damage::*;
-    checks::recovery(cluster).await;
-    let seat = cluster.victim().await;
+    let members = cluster.members();
     fill_frames(cluster, seat).await;
     let damage = cluster.pick(&[
         FlippedBit,
@@ -46,7 +46,7 @@ pub async fn episode(cluster: &Cluster) {
     let is_of_data = !matches!(damage, FlippedBitsBetweenPeers | Disk(DiskFault::Hung));
     cluster.seats[seat].is_in_transition.set(is_of_data);
     inject(cluster, seat, damage);
-    let watchers = cluster.members().into_iter().map(|seat| check_health(cluster, seat));
+    let watchers = members.into_iter().map(|seat| check_health(cluster, seat));
     tokio::select! {
         _ = futures::future::join_all(watchers) => {}
         () = balancer::check(cluster, seat), if !matches!(damage, FlippedBitsBetweenPeers) => {}
@@ -104,7 +104,11 @@ fn inject(cluster: &Cluster, seat: usize, damage: Damage) {
 }
 
 fn damage_file(cluster: &Cluster, seat: usize, damage: Damage) -> std::io::Result<()> {
-    let all = files(format!("../{}/data/member", host(seat)).as_ref());
+    let mut all = files(&directory(seat).join("data/member"));
+    // A journal that is missing from its own disk is not repaired: the disk may not be mounted.
+    if !matches!(damage, Damage::MissingFile) {
+        all.extend(files(&directory(seat).join("wal")));
+    }
     // Most files are small markers, so the kind is chosen first.
     let kind = cluster.pick(&[".segment", ".segment", "/db", "journal", ""]);
     let is_of_kind = |path: &&Path| path.to_string_lossy().contains(kind);
@@ -117,7 +121,11 @@ fn damage_file(cluster: &Cluster, seat: usize, damage: Damage) -> std::io::Resul
     let file = fs::File::options().write(true).open(path)?;
     match damage {
         Damage::ShortFile => file.set_len(at as u64),
-        Damage::MissingFile => fs::remove_file(path),
+        Damage::MissingFile => {
+            fs::remove_file(path)?;
+            // Until then the simulation keeps a link to the file, for a power cut.
+            fs::File::open(path.parent().expect("it is in a directory"))?.sync_all()
+        }
         _ => file.write_all_at(&[bytes[at] ^ 1 << cluster.between(0..8)], at as u64),
     }
 }

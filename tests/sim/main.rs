@@ -6,15 +6,16 @@
 //! scenario     inside: clients, episodes of faults, the final checks
 //! world        what a seed chooses: members, links, disks, flags, load, kinds of faults
 //! cluster      the members' processes, and which of them may exit
+//! security     certificates and users
+//! actors/      one file for each workload that only some seeds have. A new feature begins here.
+//! commands     which kinds of log commands a run has applied
 //! faults       injecting and healing
 //! names        DNS: stale and swapped records, silent name servers, addresses that drop packets
 //! damage       damaged files, reads and messages; reported health
 //! membership   an operator who adds, removes and replaces members
 //! leases       long leases with reused ids, across faults and leader transfers
-//! locks        clients of Lock and Election that cancel and retry; mutual exclusion
 //! transfers    a snapshot transfer that is interrupted
 //! elections    before the first fault: no election without cause, and one for a transfer
-//! overload     after the last check: more writes than slow disks can take
 //! checks       progress, recovery, one leader in a term, equal hashes
 //! service      after the last fault: full service, no alarm, and the loss of a member
 //! balancer     a client like etcd's, which must leave a member that cannot serve
@@ -22,20 +23,21 @@
 //! backup       continuous backup to `object_store`, a faulty S3, and restores from it
 //! ```
 
+mod actors;
 mod backup;
 mod balancer;
 mod checks;
 mod cluster;
+mod commands;
 mod damage;
 mod elections;
 mod faults;
 mod leases;
-mod locks;
 mod membership;
 mod names;
-mod overload;
 mod runner;
 mod scenario;
+mod security;
 mod service;
 mod status;
 mod transfers;
@@ -49,8 +51,8 @@ const SCENARIO_FLAG: &str = "--scenario";
 fn main() -> ExitCode {
     let arguments: Vec<String> = std::env::args().skip(1).collect();
     let has_passed = match arguments.as_slice() {
-        [flag, seed, unknown_flags] if flag == SCENARIO_FLAG => {
-            scenario::run(seed.parse().expect("a seed"), unknown_flags)
+        [flag, seed, unknown_flags, actor, former] if flag == SCENARIO_FLAG => {
+            scenario::run(seed.parse().expect("a seed"), unknown_flags, actor, !former.is_empty())
         }
         _ => runner::run(&arguments),
     };

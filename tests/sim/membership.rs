@@ -1,7 +1,7 @@
 //! An operator who changes the membership, and retries until the member list shows the change.
 
 use crate::checks::{self, REQUEST_TIMEOUT, RETRY_DELAY};
-use crate::cluster::{Cluster, Seats, host, name, request};
+use crate::cluster::{Cluster, Seats, directory, name, request};
 use rusd::pb::etcdserverpb::{
     Member, MemberAddRequest, MemberListRequest, MemberPromoteRequest, MemberRemoveRequest,
 };
@@ -42,6 +42,11 @@ pub const CHANGES: &[Change] = &[
 ];
 
 impl Change {
+    /// Whether it takes no member away, so that another one may be damaged meanwhile.
+    pub fn adds(self) -> bool {
+        matches!(self, Self::AddVoter | Self::AddLearner)
+    }
+
     /// Whether other faults may be active. Raft doesn't promise to survive the loss of a disk
     /// together with a second fault.
     pub fn tolerates_faults(self) -> bool {
@@ -98,7 +103,7 @@ pub async fn perform(cluster: &Cluster, change: Change) {
 /// Adds a member to the list, and returns its id.
 async fn register(cluster: &Cluster, seat: usize, is_learner: bool) -> u64 {
     loop {
-        let through = cluster.pick(&cluster.members());
+        let through = intact_member(cluster);
         let added = request(through, REQUEST_TIMEOUT, async |mut client| {
             let peer_ur_ls = vec![cluster.peer_url(seat)];
             client.cluster.member_add(MemberAddRequest { peer_ur_ls, is_learner }).await.map(drop)
@@ -289,10 +294,6 @@ async fn force_new_cluster(cluster: &Cluster, survivor: usize) {
     checks::recovery(cluster).await;
 }
 
-fn directory(seat: usize) -> PathBuf {
-    format!("../{}", host(seat)).into()
-}
-
 fn copy_directory(from: &Path, to: &Path) -> std::io::Result<()> {
     for entry in std::fs::read_dir(from)? {
         let entry = entry?;
@@ -307,9 +308,17 @@ fn copy_directory(from: &Path, to: &Path) -> std::io::Result<()> {
     Ok(())
 }
 
+/// A random member. A damaged one is avoided, because it lets each call wait for its timeout.
+fn intact_member(cluster: &Cluster) -> usize {
+    let mut members = cluster.members();
+    members
+        .retain(|seat| !(cluster.world.has_damage && cluster.seats[*seat].is_in_transition.get()));
+    cluster.pick(&members)
+}
+
 /// Looks for a seat in the linearizable member list of a random member.
 async fn find(cluster: &Cluster, seat: usize) -> Result<Option<Member>, String> {
-    let list = request(cluster.pick(&cluster.members()), REQUEST_TIMEOUT, async |mut client| {
+    let list = request(intact_member(cluster), REQUEST_TIMEOUT, async |mut client| {
         client.cluster.member_list(MemberListRequest { linearizable: true }).await
     });
     let members = list.await?.into_inner().members;

@@ -6,14 +6,17 @@
 //! | `SEED` | that seed, and its timeline is printed |
 //! | `SIM_SEEDS` or `SIM_MINUTES` | a batch on all cores, from `SEED` or a random seed on |
 //! | `SIM_REPLAY=1` | each seed twice, and the traces must be equal |
+//! | `SIM_ACTOR` | that actor in every world that suits it |
+//! | `SIM_FORMER` | this binary of the previous release as some members, in some seeds |
+//! | `SIM_STOP=1` | a batch that ends at its first failure |
 
-use crate::SCENARIO_FLAG;
 use crate::scenario::HISTORY_FILE;
+use crate::{SCENARIO_FLAG, commands};
 use rusd_sim::protocol::SECOND;
 use rusd_sim::{Setup, Trace};
 use rusd_testkit::env_number;
-use std::collections::BTreeMap;
-use std::path::Path;
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::{LazyLock, Mutex};
 use std::time::{Duration, Instant};
@@ -22,12 +25,27 @@ use std::time::{Duration, Instant};
 const FIXED_SEEDS: [u64; 4] = [13, 1003, 1010, 1015];
 /// A batch of at least this many seeds fails if it misses one of the rare paths.
 const COVERAGE_SEEDS_MIN: usize = 300;
+/// The same for the kinds of log commands.
+const COMMAND_SEEDS_MIN: usize = 150;
 
 /// The flags that are left out for a server that lacks them.
 const OPTIONAL_FLAGS: [&str; 3] = ["--rusd-repair", "--rusd-compression", "--rusd-storage-format"];
 
 /// The rare paths, each with a phrase of the timeline that shows it.
 const RARE_PATHS: &[(&str, &str)] = &[
+    ("access ended under a writing user", "a user has written until its access ended"),
+    ("certificates renewed", "the certificates were renewed in time"),
+    ("certificates expired", "the certificates have expired"),
+    ("watch across a client's outage", "the watch has survived"),
+    ("waiter behind a cut link", "the waiter has left at its deadline"),
+    ("refusal by a limit", "limits have refused"),
+    ("quota reached", "the quota is reached"),
+    ("revision raised", "the revision is raised"),
+    ("crowd of writers", "a crowd has made 500 writes"),
+    ("majority accepted", "has accepted the majority's state"),
+    ("damage during a change", "a member is damaged during a change"),
+    ("scheduled backup restored", "a scheduled backup was restored"),
+    ("peer port reported", "peer_port_unreachable"),
     ("write during a fault", "progress during the fault"),
     ("membership change", "the change is complete"),
     ("new cluster forced", "CHANGE ForceNewCluster"),
@@ -92,6 +110,8 @@ struct Totals {
     failed: Vec<u64>,
     /// In how many seeds each rare path was reached.
     reached: BTreeMap<&'static str, usize>,
+    /// In how many seeds each kind of log command was seen to be applied.
+    applied: BTreeMap<&'static str, usize>,
 }
 
 /// Returns whether all seeds have passed. `arguments` are those of `cargo test`.
@@ -110,7 +130,7 @@ pub fn run(arguments: &[String]) -> bool {
         (None, None, None) => batch(FIXED_SEEDS.into_iter(), Duration::MAX, is_repeatable),
         (Some(seed), None, None) => {
             pin_to(cores()[0]);
-            let (trace, failure) = run_seed(seed, replays, true);
+            let (trace, _, failure) = run_seed(seed, replays, true);
             eprintln!("{}", summary(seed, &trace, failure.as_deref()));
             failure.is_none()
         }
@@ -126,16 +146,24 @@ fn batch(seeds: impl Iterator<Item = u64> + Send, time: Duration, replays: bool)
     println!("simulating {}", rusd_testkit::preloadable_rusd().display());
     let (seeds, totals, started) =
         (Mutex::new(seeds), Mutex::new(Totals::default()), Instant::now());
-    let next = || seeds.lock().expect("no panic").next().filter(|_| started.elapsed() < time);
+    let stops = env_number("SIM_STOP").is_some();
+    let is_over = || {
+        started.elapsed() >= time || (stops && !totals.lock().expect("no panic").failed.is_empty())
+    };
+    let next = || seeds.lock().expect("no panic").next().filter(|_| !is_over());
     let work = |core| {
         pin_to(core);
         while let Some(seed) = next() {
-            let (trace, failure) = run_seed(seed, replays, false);
+            let (trace, applied, failure) = run_seed(seed, replays, false);
             println!("{}", summary(seed, &trace, failure.as_deref()));
             let mut totals = totals.lock().expect("no panic");
             totals.seeds += 1;
             totals.simulated_secs += trace.duration / SECOND;
             totals.failed.extend(failure.map(|_| seed));
+            for command in commands::all() {
+                *totals.applied.entry(command).or_default() +=
+                    usize::from(applied.contains(command));
+            }
             for (path, phrase) in RARE_PATHS {
                 *totals.reached.entry(path).or_default() +=
                     usize::from(trace.timeline.contains(phrase));
@@ -147,12 +175,18 @@ fn batch(seeds: impl Iterator<Item = u64> + Send, time: Duration, replays: bool)
             scope.spawn(move || work(core));
         }
     });
-    let Totals { seeds, simulated_secs, failed, reached } = totals.into_inner().expect("no panic");
+    let Totals { seeds, simulated_secs, failed, reached, applied } =
+        totals.into_inner().expect("no panic");
     println!("\nseeds that reached each rare path:");
     reached.iter().for_each(|(path, count)| println!("{count:>7} {path}"));
-    let is_covered = seeds < COVERAGE_SEEDS_MIN || reached.values().all(|count| *count > 0);
-    if !is_covered {
-        println!("FAILED: a rare path was never reached");
+    println!("\nseeds whose logs show each command:");
+    applied.iter().for_each(|(command, count)| println!("{count:>7} {command}"));
+    let mut is_covered = true;
+    for (counts, seeds_min) in [(&reached, COVERAGE_SEEDS_MIN), (&applied, COMMAND_SEEDS_MIN)] {
+        for (name, _) in counts.iter().filter(|(_, count)| seeds >= seeds_min && **count == 0) {
+            println!("FAILED: no seed has reached {name:?}");
+            is_covered = false;
+        }
     }
     let cpu_secs = cpu_secs();
     println!(
@@ -172,9 +206,13 @@ fn summary(seed: u64, trace: &Trace, failure: Option<&str>) -> String {
     )
 }
 
-/// Returns the trace of a seed, and why it has failed. The files of a failure are kept.
-fn run_seed(seed: u64, replays: bool, prints_timeline: bool) -> (Trace, Option<String>) {
-    let (trace, history) = simulate(seed, prints_timeline);
+/// The kinds of log commands that a run has applied.
+type Applied = BTreeSet<&'static str>;
+
+/// Returns the trace of a seed, its commands, and why it has failed. The files of a failure are
+/// kept.
+fn run_seed(seed: u64, replays: bool, prints_timeline: bool) -> (Trace, Applied, Option<String>) {
+    let (trace, applied, history) = simulate(seed, prints_timeline);
     let first_line = |phrase| {
         trace.timeline.lines().find(|line| line.contains(phrase) && !line.contains(CAUGHT_PANIC))
     };
@@ -184,23 +222,27 @@ fn run_seed(seed: u64, replays: bool, prints_timeline: bool) -> (Trace, Option<S
     }
     let mut files = vec![("timeline.txt", trace.timeline.clone())];
     files.extend(history.map(|history| (HISTORY_FILE, history)));
-    if let Some((replay, _)) =
-        replays.then(|| simulate(seed, false)).filter(|(replay, _)| *replay != trace)
+    if let Some((replay, ..)) =
+        replays.then(|| simulate(seed, false)).filter(|(replay, ..)| *replay != trace)
     {
         failure = Some(format!("the replay differs{}", trace.first_difference(&replay)));
         files.push(("replay.txt", replay.timeline));
     }
-    let Some(failure) = failure else { return (trace, None) };
+    let Some(failure) = failure else { return (trace, applied, None) };
     let kept = Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("target/sim/{seed}"));
     std::fs::create_dir_all(&kept).expect("the target directory is writable");
     for (name, text) in files {
         std::fs::write(kept.join(name), text).expect("the target directory is writable");
     }
-    (trace, Some(format!("{failure}\n  see {}, or `make sim SEED={seed}`", kept.display())))
+    (
+        trace,
+        applied,
+        Some(format!("{failure}\n  see {}, or `make sim SEED={seed}`", kept.display())),
+    )
 }
 
-/// Returns the trace, and the clients' history if the scenario has left one.
-fn simulate(seed: u64, prints_timeline: bool) -> (Trace, Option<String>) {
+/// Returns the trace, the commands, and the clients' history if the scenario has left one.
+fn simulate(seed: u64, prints_timeline: bool) -> (Trace, Applied, Option<String>) {
     let mut directory = tempfile::Builder::new();
     directory.prefix("rusd-sim-");
     let directory = directory.tempdir_in("/dev/shm").or_else(|_| directory.tempdir());
@@ -208,15 +250,27 @@ fn simulate(seed: u64, prints_timeline: bool) -> (Trace, Option<String>) {
     let this = std::env::current_exe().expect("this program has a path");
     let preload = this.with_file_name("librusd_sim_preload.so");
     assert!(preload.exists(), "cargo has not built {}", preload.display());
+    let variable = |name| std::env::var(name).unwrap_or_default();
+    let former = Some(PathBuf::from(variable("SIM_FORMER"))).filter(|path| path != Path::new(""));
+    let has_former = if former.is_some() { "former" } else { "" };
+    let arguments = [
+        SCENARIO_FLAG.into(),
+        seed.to_string(),
+        unknown_flags(),
+        variable("SIM_ACTOR"),
+        has_former.into(),
+    ];
     let trace = rusd_sim::run(&Setup {
         seed,
         preload: &preload,
-        scenario: (&this, &[SCENARIO_FLAG.into(), seed.to_string(), unknown_flags()]),
+        scenario: (&this, &arguments),
+        former: former.as_deref(),
         program: &rusd_testkit::preloadable_rusd(),
         directory: directory.path(),
         prints_timeline,
     });
-    (trace, std::fs::read_to_string(directory.path().join("0").join(HISTORY_FILE)).ok())
+    let history = std::fs::read_to_string(directory.path().join("0").join(HISTORY_FILE)).ok();
+    (trace, commands::applied(directory.path()), history)
 }
 
 /// The optional flags that the server lacks, as an earlier release does, separated by commas.

@@ -1,12 +1,12 @@
 //! One run, inside the simulation: episodes of faults under load, then recovery and the checks of
 //! the history. What it prints becomes part of the timeline.
 
+use crate::actors::{self, Phase};
 use crate::backup::Backup;
 use crate::cluster::{Cluster, client_url};
 use crate::world::World;
 use crate::{
-    checks, damage, elections, faults, locks, membership, names, overload, service, status,
-    transfers,
+    checks, damage, elections, faults, membership, names, security, service, status, transfers,
 };
 use futures::future::OptionFuture;
 use rand::SeedableRng;
@@ -24,15 +24,21 @@ pub const HISTORY_FILE: &str = "history.txt";
 /// One fault in the product often causes hundreds of violations.
 const PRINTED_VIOLATIONS_MAX: usize = 10;
 
-/// Returns whether the run has passed. No member gets one of `unknown_flags`.
-pub fn run(seed: u64, unknown_flags: &str) -> bool {
+/// Returns whether the run has passed. No member gets one of `unknown_flags`, and `forced_actor`
+/// runs wherever it can.
+pub fn run(seed: u64, unknown_flags: &str, forced_actor: &str, has_former_release: bool) -> bool {
     let mut random = StdRng::seed_from_u64(seed);
     let mut world = World::draw(&mut random);
     let backup = Backup::add_to(&mut world, seed, unknown_flags);
     // Not drawn, so that the other seeds keep their runs.
     world.has_damage = seed % 3 == 2 && world.members >= 3;
     if world.has_damage {
-        world.changes.clear();
+        world.changes.retain(|change| change.adds());
+    }
+    world.has_former_members &= has_former_release;
+    actors::add_to(&mut world, &mut random, forced_actor);
+    if let Some(tokens) = world.tokens {
+        world.flags.extend(security::set_up(world.seats.len(), tokens));
     }
     world.describe();
     describe_host();
@@ -68,6 +74,9 @@ async fn drive(cluster: &Cluster, backup: Option<&Backup>, seed: u64) {
         cluster.reused_leases.across_transfers(cluster).await;
     }
     let shared = Shared::new((0..cluster.seats.len()).map(client_url).collect(), Arc::default());
+    if world.tokens.is_some() {
+        shared.login.get_or_init(|| security::APP);
+    }
     let recording = Recording::begin(shared.clone(), world.load, seed);
     let faults = async {
         tokio::select! {
@@ -78,7 +87,7 @@ async fn drive(cluster: &Cluster, backup: Option<&Backup>, seed: u64) {
             checks::recovery(cluster).await;
         }
     };
-    locks::contend_during(cluster, seed, faults).await;
+    actors::run_during(cluster, faults).await;
     if let Some(backup) = backup.filter(|_| !cluster.has_violations()) {
         backup.heal(cluster).await;
     }
@@ -89,15 +98,14 @@ async fn drive(cluster: &Cluster, backup: Option<&Backup>, seed: u64) {
     if let Some(backup) = backup.filter(|_| !cluster.has_violations()) {
         backup.check(cluster).await;
     }
+    actors::run_in_turn(cluster, Phase::Afterwards).await;
     if !cluster.has_violations() {
         service::check(cluster, seed, episode(cluster, true)).await;
     }
     if !cluster.has_violations() {
         checks::equal_state(cluster).await;
     }
-    if !cluster.has_violations() && overload::is_due(cluster, seed) {
-        overload::check(cluster).await;
-    }
+    actors::run_in_turn(cluster, Phase::Last).await;
 }
 
 async fn episodes(cluster: &Cluster, shared: &Shared) {
@@ -110,7 +118,7 @@ async fn episodes(cluster: &Cluster, shared: &Shared) {
         shared.pause_millis.store(cluster.pick(&[20, 150, 150, 500]), Ordering::Relaxed);
         cluster.pause(3).await;
         if world.has_damage && cluster.chance(0.7) && damage_episodes.next().is_some() {
-            damage::episode(cluster).await;
+            damage_member(cluster).await;
         } else if !world.changes.is_empty() && cluster.chance(0.4) {
             change_membership(cluster).await;
         } else if cluster.members().len() >= 3 && cluster.chance(0.04) {
@@ -124,7 +132,7 @@ async fn episodes(cluster: &Cluster, shared: &Shared) {
 }
 
 /// Injects a few faults, keeps them for a while, and heals them.
-async fn episode(cluster: &Cluster, checks_status: bool) {
+pub async fn episode(cluster: &Cluster, checks_status: bool) {
     for _ in 0..cluster.pick(&[1, 1, 2, 2, 3, 5]) {
         let fault = faults::inject(cluster, cluster.pick(&cluster.world.faults));
         cluster.reused_leases.around(cluster, fault).await;
@@ -138,6 +146,29 @@ async fn episode(cluster: &Cluster, checks_status: bool) {
         status::check_during_faults(cluster).await;
     }
     faults::heal(cluster);
+}
+
+/// Damages a member, often while another one is added.
+async fn damage_member(cluster: &Cluster) {
+    checks::recovery(cluster).await;
+    let seat = cluster.victim().await;
+    if cluster.world.changes.is_empty() || cluster.chance(0.3) {
+        return damage::episode(cluster, seat).await;
+    }
+    println!("a member is damaged during a change");
+    let timeout = cluster.world.progress_timeout() * 6;
+    let change = async {
+        cluster.pause(4).await;
+        membership::perform(cluster, cluster.pick(&cluster.world.changes)).await;
+    };
+    if tokio::join!(damage::episode(cluster, seat), tokio::time::timeout(timeout, change))
+        .1
+        .is_err()
+    {
+        cluster.violation(format!("a change during damage is not complete after {timeout:?}"));
+    }
+    checks::recovery(cluster).await;
+    membership::conclude(cluster);
 }
 
 /// Changes the membership, mostly during an episode. It must be complete soon after that.

@@ -1,12 +1,11 @@
 //! Runs `rusd status`, and compares its report with what the scenario knows.
 
-use crate::checks::RETRY_DELAY;
 use crate::cluster::{Cluster, client_url, name};
-use rusd_sim::protocol::{Command, Machine, TOOL_HOST};
+use crate::security;
 use serde_json::Value;
 
 /// The findings which say that the service is reduced.
-const OUTAGES: [&str; 13] = [
+const OUTAGES: [&str; 14] = [
     "no_answer",
     "no_majority",
     "no_leader",
@@ -15,6 +14,7 @@ const OUTAGES: [&str; 13] = [
     "member_unready",
     "member_unstarted",
     "link_down",
+    "peer_port_unreachable",
     "alarm_nospace",
     "overloaded",
     "writes_stalled",
@@ -27,22 +27,16 @@ async fn report(cluster: &Cluster) -> Value {
     let endpoints: Vec<String> = cluster.members().into_iter().map(client_url).collect();
     let arguments =
         ["status".into(), "-w=json".into(), format!("--endpoints={}", endpoints.join(","))];
-    // An earlier one may have been abandoned.
-    cluster.execute(Command::Kill(TOOL_HOST));
-    cluster.tool_output.take();
-    cluster.execute(Command::Start(TOOL_HOST, Machine::default(), arguments.into()));
-    loop {
-        tokio::time::sleep(RETRY_DELAY).await;
-        let Some(output) = cluster.tool_output.take() else { continue };
-        let report: Value = serde_json::from_str(&output).unwrap_or_else(|_| {
-            cluster.violation(format!("status has printed {output:?}"));
-            Value::Null
-        });
-        for finding in items(&report, "findings") {
-            println!("status: {} {}", finding["name"], finding["text"]);
-        }
-        return report;
+    let (_, output) =
+        cluster.run_tool([arguments.into(), security::command_flags()].concat()).await;
+    let report: Value = serde_json::from_str(&output).unwrap_or_else(|_| {
+        cluster.violation(format!("status has printed {output:?}"));
+        Value::Null
+    });
+    for finding in items(&report, "findings") {
+        println!("status: {} {}", finding["name"], finding["text"]);
     }
+    report
 }
 
 fn items<'a>(report: &'a Value, list: &str) -> impl Iterator<Item = &'a Value> {

@@ -1,9 +1,11 @@
 //! What a seed chooses before the run begins. Each seed leaves out about half of the faults,
 //! because an even mixture never reaches the states that need one fault many times.
 
+use crate::actors::Actor;
 use crate::elections::SlowDisks;
 use crate::faults::{self, Fault};
 use crate::membership::{self, Change};
+use crate::security::Tokens;
 use rand::RngExt;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
@@ -37,6 +39,15 @@ pub struct World {
     pub has_damage: bool,
     /// Whether the peer URLs have host names.
     pub has_names: bool,
+    /// With tokens, the world has TLS and users.
+    pub tokens: Option<Tokens>,
+    /// Whether the journals have a directory of their own.
+    pub has_wal_dir: bool,
+    /// Whether a member may get the previous release at each start.
+    pub has_former_members: bool,
+    /// Whether the first member never purges its log, which then shows the applied commands.
+    pub keeps_a_log: bool,
+    pub actors: Vec<&'static Actor>,
     /// Whether faults begin before the cluster has bootstrapped.
     pub has_early_faults: bool,
     /// The leader transfer before the first episode, if there is one.
@@ -113,9 +124,18 @@ impl World {
             has_early_faults: random.random_bool(0.15),
             has_damage: false,
             has_names: random.random_bool(0.4),
+            tokens: pick(
+                random,
+                &[None, None, Some(Tokens::Simple), Some(Tokens::Simple), Some(Tokens::Signed)],
+            ),
+            has_wal_dir: random.random_bool(0.2),
+            has_former_members: random.random_bool(0.15),
+            keeps_a_log: random.random_bool(0.3),
+            actors: Vec::new(),
             slow_transfer: None,
             duration: Duration::from_secs(random.random_range(15..45)),
         };
+        world.flags.extend(world.has_wal_dir.then(|| "--wal-dir=wal".into()));
         let is_near = round_trip <= election_millis * MILLISECOND / 20;
         if is_near && election_millis == MIXED_ELECTION_MILLIS[2] && random.random_bool(0.7) {
             world.has_mixed_timeouts = true;
@@ -161,6 +181,11 @@ impl World {
             "early faults: {}, slow transfer: {:?}, storage formats {:?}",
             self.has_early_faults, self.slow_transfer, self.formats
         );
+        let actors: Vec<_> = self.actors.iter().map(|actor| actor.name).collect();
+        println!(
+            "tokens: {:?}, former members: {}, actors: {actors:?}",
+            self.tokens, self.has_former_members
+        );
         for (seat, Hardware { machine, sync_time, .. }) in self.seats.iter().enumerate() {
             let latencies: Vec<_> =
                 self.links[seat].iter().map(|link| Duration::from_nanos(link.latency)).collect();
@@ -188,8 +213,10 @@ impl Hardware {
 
 /// The flags that a member gets anew at each start. Most make thresholds so small that a short run
 /// purges the log, sends snapshots and reads values from disk.
-pub fn draw_member_flags(world: &World, random: &mut StdRng) -> Vec<String> {
-    let (count, kept) = pick(random, &[(5, 1), (20, 5), (50, 10), (10_000, 5000)]);
+pub fn draw_member_flags(world: &World, seat: usize, random: &mut StdRng) -> Vec<String> {
+    let thresholds = [(5, 1), (20, 5), (50, 10), (10_000, 5000)];
+    let (count, kept) =
+        if world.keeps_a_log && seat == 0 { thresholds[3] } else { pick(random, &thresholds) };
     let format = pick(random, world.formats);
     let mut flags = vec![
         format!("--snapshot-count={count}"),

@@ -4,7 +4,7 @@ use crate::network::Network;
 use crate::process::{PRELOAD_LINK, Process};
 use crate::protocol::{Command, Disk, Exit, Host, Input, Machine, NEVER, Nanos, Output, SECOND};
 use crate::protocol::{
-    NAME_SERVERS, Names, RESOLV_CONF, SocketCall, SocketEvent, TOOL_HOST, address,
+    NAME_SERVERS, Names, REMOTE_HOST, RESOLV_CONF, SocketCall, SocketEvent, TOOL_HOST, address,
 };
 use crate::trace::Trace;
 use rand::rngs::StdRng;
@@ -16,6 +16,7 @@ use std::path::Path;
 const SCENARIO: Host = 0;
 const SCENARIO_LINK: &str = "scenario";
 const PROGRAM_LINK: &str = "program";
+const FORMER_LINK: &str = "former";
 /// A run that takes more simulated time than this is stuck.
 const RUN_TIMEOUT: Nanos = 2 * 3600 * SECOND;
 
@@ -29,6 +30,8 @@ pub struct Setup<'a> {
     pub scenario: (&'a Path, &'a [String]),
     /// The program that [`Command::Start`] starts.
     pub program: &'a Path,
+    /// The program that [`Command::StartFormer`] starts.
+    pub former: Option<&'a Path>,
     /// An empty directory. Host N runs in its subdirectory N.
     pub directory: &'a Path,
     /// Whether the timeline also goes to stdout as it grows.
@@ -80,8 +83,9 @@ impl Coordinator<'_> {
         let Setup { scenario: (scenario, arguments), program, preload, directory, .. } =
             *self.setup;
         // The length of a path shifts addresses in the process, so all get the same names anywhere.
+        let links = [(scenario, SCENARIO_LINK), (program, PROGRAM_LINK), (preload, PRELOAD_LINK)];
         for (file, link) in
-            [(scenario, SCENARIO_LINK), (program, PROGRAM_LINK), (preload, PRELOAD_LINK)]
+            links.into_iter().chain(self.setup.former.map(|file| (file, FORMER_LINK)))
         {
             std::os::unix::fs::symlink(file.canonicalize()?, directory.join(link))?;
         }
@@ -135,6 +139,7 @@ impl Coordinator<'_> {
     }
 
     fn deliver(&mut self, host: Host, input: Input) {
+        let host = if host == REMOTE_HOST { SCENARIO } else { host };
         if let Some(process) = self.processes.get_mut(&host) {
             process.inbox.push(input);
         }
@@ -209,6 +214,9 @@ impl Coordinator<'_> {
         match command {
             Command::Start(host, machine, arguments) => {
                 self.start(host, PROGRAM_LINK, &arguments, machine)?
+            }
+            Command::StartFormer(host, machine, arguments) => {
+                self.start(host, FORMER_LINK, &arguments, machine)?
             }
             Command::Kill(host) => {
                 self.tool_output.retain(|_| host != TOOL_HOST);

@@ -5,7 +5,7 @@
 //! partition is silence and never a refusal, and data may arrive long after it has healed. There is
 //! no congestion control and no keepalive.
 
-use crate::protocol::{Host, Input, Link, MILLISECOND, NEVER, Nanos, SECOND};
+use crate::protocol::{Host, Input, Link, MILLISECOND, NEVER, Nanos, REMOTE_HOST, SECOND};
 use crate::protocol::{SocketCall, SocketEvent, SocketId, address};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
@@ -97,7 +97,8 @@ impl Network {
     }
 
     pub fn call(&mut self, now: Nanos, host: Host, id: SocketId, call: SocketCall) {
-        if let SocketCall::Connect(to) = call {
+        if let SocketCall::Connect(bound, to) = call {
+            let host = bound.unwrap_or(host);
             let peer = to.ip().octets()[3];
             assert_eq!(*to.ip(), address(peer), "host {host} dials outside the simulation");
             self.ends.insert(id, End::new(host, peer, true));
@@ -114,7 +115,7 @@ impl Network {
                 end.is_open = false;
                 self.send(now, id, Segment::Event(SocketEvent::Eof));
             }
-            SocketCall::Connect(_) => unreachable!("handled above"),
+            SocketCall::Connect(..) => unreachable!("handled above"),
         }
     }
 
@@ -190,6 +191,13 @@ impl Network {
             || self.random.random_ratio(forward.loss_percent, 100);
         let end = self.ends.get_mut(&id).expect("read above");
         let is_syn = matches!(end.queue.front(), Some((_, Segment::Syn { .. })));
+        // TCP never sends a reset again. Between members it is, in place of the reset that the
+        // next retransmission would cause, because data there counts as delivered at once.
+        let is_reset =
+            matches!(end.queue.front(), Some((_, Segment::Event(SocketEvent::Error(_)))));
+        if is_reset && forward.is_cut && to == REMOTE_HOST {
+            return self.remove(id);
+        }
         if is_lost || back.is_cut {
             let stalled = now - *end.stalled_since.get_or_insert(now);
             if stalled >= end.user_timeout {
@@ -276,7 +284,7 @@ mod tests {
         network.set_link(1, 2, LINK);
         network.set_link(2, 1, LINK);
         network.set_listening(2, 80, is_listening);
-        network.call(0, 1, 0, SocketCall::Connect(SocketAddrV4::new(address(2), 80)));
+        network.call(0, 1, 0, SocketCall::Connect(None, SocketAddrV4::new(address(2), 80)));
         network
     }
 

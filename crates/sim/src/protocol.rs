@@ -25,6 +25,10 @@ pub type Host = u8;
 /// The host for short commands. What its process prints is part of its [`Exit`].
 pub const TOOL_HOST: Host = 100;
 
+/// A second address of the scenario, with links of its own. A client that binds to it can lose its
+/// link while the checks keep theirs.
+pub const REMOTE_HOST: Host = 50;
+
 /// One end of a TCP connection. The dialing end is even, and the other end is `id ^ 1`.
 pub type SocketId = u64;
 
@@ -181,8 +185,8 @@ pub enum Output {
 /// What a process does with a connection.
 #[derive(Debug, Serialize, Deserialize)]
 pub enum SocketCall {
-    /// Dials.
-    Connect(SocketAddrV4),
+    /// Dials, from the host that it has bound to, if any.
+    Connect(Option<Host>, SocketAddrV4),
     /// Sends data, a window update or the end of its data.
     Send(SocketEvent),
     /// Sets `TCP_USER_TIMEOUT`.
@@ -196,6 +200,8 @@ pub enum SocketCall {
 pub enum Command {
     /// Starts the program under test with these arguments, in the host's directory.
     Start(Host, Machine, Vec<String>),
+    /// The same with the former release of that program.
+    StartFormer(Host, Machine, Vec<String>),
     /// Kills the process. Its host closes its connections and keeps its writes.
     Kill(Host),
     /// Turns the host off until its next start.

@@ -6,6 +6,7 @@ use crate::trial::{Load, Trial};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use rusd_testkit::cluster::READY;
+use rusd_testkit::linearizability::clients::kv;
 use rusd_testkit::linearizability::history::Call;
 use rusd_testkit::shim::DieAt;
 use rusd_testkit::values::incompressible;
@@ -165,15 +166,16 @@ fn compact_all_the_time(
     trial: &Trial,
     stop: CancellationToken,
 ) -> tokio::task::JoinHandle<()> {
-    let clients: Vec<_> =
-        (0..world.len()).map(|member| world.client(member, Duration::from_secs(5))).collect();
+    let urls = world.cluster.endpoints();
+    let mut clients: Vec<_> =
+        urls[..world.len()].iter().map(|url| kv(url, Duration::from_secs(5))).collect();
     let shared = trial.shared.clone();
     tokio::spawn(async move {
         for number in (0..).take_while(|_| !stop.is_cancelled()) {
             let revision = shared.compactable.load(std::sync::atomic::Ordering::Relaxed);
             let member = number % clients.len();
             let compaction = Call::Compact { revision, physical: true };
-            shared.execute(usize::MAX, member, &mut clients[member].kv.clone(), compaction).await;
+            shared.execute(usize::MAX, member, &mut clients[member], compaction).await;
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
     })

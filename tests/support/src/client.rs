@@ -2,6 +2,7 @@
 
 use super::process::{RunOutput, run};
 use super::{POLL_INTERVAL, TEST_TIMEOUT, tool};
+use hyper_util::rt::TokioIo;
 use rusd_api::etcdserverpb::auth_client::AuthClient;
 use rusd_api::etcdserverpb::cluster_client::ClusterClient;
 use rusd_api::etcdserverpb::kv_client::KvClient;
@@ -11,13 +12,27 @@ use rusd_api::etcdserverpb::watch_client::WatchClient;
 use rusd_api::etcdserverpb::{PutRequest, RangeRequest, StatusRequest, StatusResponse};
 use rusd_api::v3electionpb::election_client::ElectionClient;
 use rusd_api::v3lockpb::lock_client::LockClient;
+use rusd_transport::Dialer;
 use std::process::Command;
+use std::sync::OnceLock;
 use std::time::{Duration, Instant};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tonic::Status;
 use tonic::transport::{Channel, Endpoint};
 
 const LEADER_CHANGED: &str = "etcdserver: leader changed";
+
+static DIALER: OnceLock<Dialer> = OnceLock::new();
+
+/// Makes all clients of this process connect through `dialer`, which may have certificates.
+pub fn dial_with(dialer: Dialer) {
+    assert!(DIALER.set(dialer).is_ok(), "a process has one dialer");
+}
+
+/// The dialer of this process's clients.
+pub fn dialer() -> Dialer {
+    DIALER.get().cloned().unwrap_or_default()
+}
 
 /// Clients of all services over one channel. It connects when it is first used, and again after the
 /// connection breaks. Clones share it.
@@ -117,25 +132,44 @@ impl Client {
 
 /// A lazily connected channel. `timeout` applies to each RPC; for a stream, only to opening it.
 pub fn channel(url: &str, timeout: Duration) -> Channel {
-    let endpoint = Endpoint::from_shared(url.to_string()).expect("a valid URL");
-    endpoint.connect_timeout(timeout.min(Duration::from_secs(1))).timeout(timeout).connect_lazy()
+    match DIALER.get() {
+        Some(dialer) => channel_over(dialer.clone(), url, timeout),
+        None => endpoint(url, timeout).connect_lazy(),
+    }
 }
 
-/// Sends one plain HTTP request, and returns the status and body. `None` if there is no response.
+/// The same through a dialer.
+pub fn channel_over(dialer: Dialer, url: &str, timeout: Duration) -> Channel {
+    let (dialer, urls) = (dialer.for_clients(), [url.to_owned()]);
+    let connector = tower::service_fn(move |_| {
+        let (dialer, urls) = (dialer.clone(), urls.clone());
+        async move { dialer.dial(&urls).await.map(TokioIo::new) }
+    });
+    // The dialer does the TLS, which tonic would otherwise want to do.
+    endpoint(&url.replace("https:", "http:"), timeout).connect_with_connector_lazy(connector)
+}
+
+fn endpoint(url: &str, timeout: Duration) -> Endpoint {
+    let endpoint = Endpoint::from_shared(url.to_string()).expect("a valid URL");
+    endpoint.connect_timeout(timeout.min(Duration::from_secs(1))).timeout(timeout)
+}
+
+/// Sends one HTTP request, and returns the status and body. `None` if there is no response.
 pub async fn http_request(
     url: &str,
     method: &str,
     path: &str,
     body: &str,
 ) -> Option<(u16, String)> {
-    let address = url.strip_prefix("http://")?;
-    let mut stream = tokio::net::TcpStream::connect(address).await.ok()?;
+    let (_, address) = url.split_once("://")?;
+    let mut stream = dialer().dial(&[url.to_owned()]).await.ok()?;
     // With HTTP/1.0 the body is never chunked, and ends with the connection.
     let request = format!(
         "{method} {path} HTTP/1.0\r\nHost: {address}\r\nContent-Length: {}\r\n\r\n{body}",
         body.len()
     );
     stream.write_all(request.as_bytes()).await.ok()?;
+    stream.flush().await.ok()?;
     let mut response = String::new();
     stream.read_to_string(&mut response).await.ok()?;
     let (head, body) = response.split_once("\r\n\r\n")?;

@@ -1,10 +1,11 @@
 //! The disk of a simulated process. Files are real, and nothing is ever really synced.
 //!
 //! Before a write, the sectors that it changes are saved, until a sync of the file that began after
-//! it has returned. A power cut puts some of them back. Creating, renaming, truncating and removing
-//! a file are durable at once, and so are the writes of a process that has exited.
+//! it has returned. A power cut puts some of them back. It may also lose changes of directories. A
+//! truncation is durable at once, and so is all that a process has done when it exits.
 
 use crate::SysResult;
+use crate::directories::Directories;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use rusd_sim::protocol::{Disk, DiskFault, Nanos};
@@ -40,6 +41,7 @@ struct DirtyFile {
 }
 
 pub struct Files {
+    pub directories: Directories,
     random: StdRng,
     disk: Disk,
     /// The flags of each descriptor that is open for writing.
@@ -53,8 +55,9 @@ pub struct Files {
 }
 
 impl Files {
-    pub fn new(seed: u64) -> Self {
+    pub fn new(seed: u64, process_number: u32) -> Self {
         Self {
+            directories: Directories::new(process_number),
             random: StdRng::seed_from_u64(seed),
             disk: Disk::default(),
             writable: BTreeMap::new(),
@@ -159,6 +162,9 @@ impl Files {
         if self.disk.fault == Some(DiskFault::SyncErrors) {
             return Err(libc::EIO);
         }
+        if let Some(directory) = metadata(fd).filter(Metadata::is_dir) {
+            self.directories.sync(directory.ino());
+        }
         if let Some(index) = self.index(fd) {
             self.dirty[index].undo.retain(|undo| undo.sequence > sequence);
             self.dirty.retain(|dirty| !dirty.undo.is_empty());
@@ -166,7 +172,8 @@ impl Files {
         Ok(0)
     }
 
-    /// Loses all, half or a few of the unsynced sectors of each file, and perhaps its growth.
+    /// Loses all, half or a few of the unsynced sectors of each file, and perhaps its growth. Then
+    /// loses all, some or none of the unsynced changes of directories.
     pub fn lose_unsynced_writes(&mut self) {
         for DirtyFile { file, undo, .. } in &self.dirty {
             let loss = [1.0, 1.0, 0.5, 0.05][self.random.random_range(0..4)];
@@ -185,6 +192,9 @@ impl Files {
             }
             file.set_len(file_bytes).expect("the real disk works");
         }
+        let unsynced = self.directories.unsynced();
+        let some = self.random.random_range(0..=unsynced);
+        self.directories.lose(if self.random.random_bool(0.5) { unsynced } else { some });
     }
 
     fn index(&self, fd: c_int) -> Option<usize> {

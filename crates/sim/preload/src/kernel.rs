@@ -54,7 +54,7 @@ pub fn boot() {
         scheduler: Scheduler::new(entropy.random(), machine),
         clock: Clock { slow_ppm: machine.slow_ppm, ..Clock::default() },
         sockets: Sockets::new(host, number),
-        files: Files::new(entropy.random()),
+        files: Files::new(entropy.random(), number),
         entropy,
         horizon: 0,
         outbox: Vec::new(),

@@ -9,7 +9,7 @@
 //! | `clock` | monotonic and wall clocks, with drift and jumps |
 //! | `sockets` | sockets, `epoll` and `eventfd` |
 //! | `name_server` | the responses to DNS queries |
-//! | `disk` | disk faults, and the writes that a power cut may lose |
+//! | `disk`, `directories` | disk faults, and the changes that a power cut may lose |
 //!
 //! Threads are real, but all except one are parked. A thread loses the processor only inside these
 //! functions, so the code between two such calls is atomic.
@@ -27,6 +27,7 @@ macro_rules! real {
 }
 
 mod clock;
+mod directories;
 mod disk;
 mod exports;
 mod kernel;

@@ -20,8 +20,8 @@ const SEGMENT_BYTES_MAX: usize = 32 << 10;
 enum Descriptor {
     Epoll(usize),
     EventFd,
-    /// A socket that neither listens nor is connected, and its port.
-    Unconnected(u16),
+    /// A socket that neither listens nor is connected, and the address that it is bound to.
+    Unconnected(Option<SocketAddrV4>),
     Listener(u16),
     Stream(SocketId),
     /// A UDP socket, and the name server that it is connected to.
@@ -104,7 +104,7 @@ impl Sockets {
     }
 
     pub fn open_socket(&mut self) -> SysResult {
-        self.open(Descriptor::Unconnected(0))
+        self.open(Descriptor::Unconnected(None))
     }
 
     pub fn open_datagram(&mut self) -> SysResult {
@@ -149,21 +149,22 @@ impl Sockets {
         self.outputs.push(Output::Socket(id, SocketCall::Close));
     }
 
-    pub fn bind(&mut self, fd: c_int, port: u16) -> SysResult {
+    pub fn bind(&mut self, fd: c_int, address: SocketAddrV4) -> SysResult {
         if let Some(Descriptor::Datagram(_)) = self.descriptors.get(&fd) {
             return Ok(0);
         }
-        if self.listeners.contains_key(&port) {
+        if self.listeners.contains_key(&address.port()) {
             return Err(libc::EADDRINUSE);
         }
-        self.descriptors.insert(fd, Descriptor::Unconnected(port));
+        self.descriptors.insert(fd, Descriptor::Unconnected(Some(address)));
         Ok(0)
     }
 
     pub fn listen(&mut self, fd: c_int) -> SysResult {
-        let Some(&Descriptor::Unconnected(port)) = self.descriptors.get(&fd) else {
+        let Some(&Descriptor::Unconnected(Some(address))) = self.descriptors.get(&fd) else {
             return Err(libc::EINVAL);
         };
+        let port = address.port();
         self.descriptors.insert(fd, Descriptor::Listener(port));
         self.listeners.insert(port, (fd, VecDeque::new()));
         self.outputs.push(Output::Listen(port));
@@ -186,9 +187,12 @@ impl Sockets {
         }
         self.next_id += 2;
         let id = self.next_id;
-        self.descriptors.insert(fd, Descriptor::Stream(id));
+        let bound = match self.descriptors.insert(fd, Descriptor::Stream(id)) {
+            Some(Descriptor::Unconnected(bound)) => bound.map(|address| address.ip().octets()[3]),
+            _ => None,
+        };
         self.streams.insert(id, Stream::new(Some(fd), 0x8000 | (id >> 1) as u16, to, 0));
-        self.outputs.push(Output::Socket(id, SocketCall::Connect(to)));
+        self.outputs.push(Output::Socket(id, SocketCall::Connect(bound, to)));
         Err(libc::EINPROGRESS)
     }
 
@@ -201,7 +205,8 @@ impl Sockets {
 
     pub fn local_address(&mut self, fd: c_int) -> SysResult<SocketAddrV4> {
         let port = match self.descriptors.get(&fd) {
-            Some(&(Descriptor::Unconnected(port) | Descriptor::Listener(port))) => port,
+            Some(&Descriptor::Unconnected(bound)) => bound.map_or(0, |address| address.port()),
+            Some(&Descriptor::Listener(port)) => port,
             _ => self.stream(fd)?.1.local_port,
         };
         Ok(SocketAddrV4::new(address(self.host), port))

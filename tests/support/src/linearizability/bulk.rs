@@ -2,16 +2,14 @@
 //! recreated, counted and listed, under frequent compaction. The same checkers verify it: no key
 //! may be lost, and no deleted key may reappear.
 
-use crate::linearizability::clients::{Shared, kv};
+use crate::linearizability::clients::{Kv, Shared, kv};
 use crate::linearizability::history::{Call, Compare, Op, Response};
 use rand::rngs::StdRng;
 use rand::seq::SliceRandom;
 use rand::{RngExt, SeedableRng};
-use rusd_api::etcdserverpb::kv_client::KvClient;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
-use tonic::transport::Channel;
 
 /// All keys of this store begin with this.
 pub const PREFIX: &str = "stock/";
@@ -35,7 +33,7 @@ struct BulkClient {
     sequence: u64,
     /// The largest possible number of keys.
     keys: usize,
-    members: Vec<KvClient<Channel>>,
+    members: Vec<Kv>,
 }
 
 /// Writes all keys once, and starts the clients that work on them until the run ends.

@@ -1,18 +1,24 @@
 //! Workload clients. Each runs one operation at a time on a random member, and records it in the
 //! history.
 
+pub use crate::client::channel;
 use crate::linearizability::history::{Call, Operation, Response};
 use crate::linearizability::perform::perform;
 use crate::linearizability::workload::Chooser;
 use rand::SeedableRng;
 use rand::rngs::StdRng;
+use rusd_api::etcdserverpb::AuthenticateRequest;
+use rusd_api::etcdserverpb::auth_client::AuthClient;
 use rusd_api::etcdserverpb::kv_client::KvClient;
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, OnceLock};
 use std::time::{Duration, Instant};
 use tokio::sync::{OwnedRwLockReadGuard, RwLock};
-use tonic::transport::{Channel, Endpoint};
+use tonic::metadata::AsciiMetadataValue;
+use tonic::service::Interceptor;
+use tonic::service::interceptor::InterceptedService;
+use tonic::transport::Channel;
 
 /// The client URL of each current member, by its index in [`Shared::endpoints`].
 pub type Members = BTreeMap<usize, String>;
@@ -29,6 +35,8 @@ pub struct Shared {
     pub compactable: AtomicI64,
     /// A client pauses for less than this many milliseconds after each operation.
     pub pause_millis: AtomicUsize,
+    /// The user and the password with which the clients log in, if they do.
+    pub login: OnceLock<(&'static str, &'static str)>,
     calls: Arc<RwLock<()>>,
     history: Mutex<Vec<Operation>>,
     begun: Instant,
@@ -44,6 +52,7 @@ impl Shared {
             newest: AtomicI64::new(1),
             compactable: AtomicI64::new(0),
             pause_millis: AtomicUsize::new(8),
+            login: OnceLock::new(),
             history: Mutex::default(),
             begun: Instant::now(),
         })
@@ -70,13 +79,7 @@ impl Shared {
     }
 
     /// Sends an operation to a member, and records it with its response.
-    pub async fn execute(
-        &self,
-        client: usize,
-        member: usize,
-        kv: &mut KvClient<Channel>,
-        call: Call,
-    ) -> Response {
+    pub async fn execute(&self, client: usize, member: usize, kv: &mut Kv, call: Call) -> Response {
         let _call = self.call().await;
         let start = self.now();
         let answer = perform(kv, &call).await;
@@ -114,15 +117,49 @@ impl Shared {
     }
 }
 
-/// A lazily connecting channel with a timeout for each request.
-pub fn channel(url: &str, limit: Duration) -> Channel {
-    let endpoint = Endpoint::from_shared(url.to_string()).expect("a valid URL");
-    endpoint.connect_timeout(Duration::from_millis(500)).timeout(limit).connect_lazy()
+/// A KV client, whose requests carry a token once it has one.
+pub type Kv = KvClient<InterceptedService<Channel, Token>>;
+
+/// The token of a client. Its clones share it.
+#[derive(Clone, Default)]
+pub struct Token(Arc<Mutex<Option<AsciiMetadataValue>>>);
+
+impl Token {
+    fn get(&self) -> Option<AsciiMetadataValue> {
+        self.0.lock().expect("no panic while held").clone()
+    }
+
+    fn set(&self, token: Option<AsciiMetadataValue>) {
+        *self.0.lock().expect("no panic while held") = token;
+    }
+
+    /// After a failure it has no token, and the client's certificate names its user.
+    async fn log_in(&self, channel: Channel, (name, password): (&str, &str)) {
+        let login = AuthenticateRequest { name: name.into(), password: password.into() };
+        let response = AuthClient::new(channel).authenticate(login).await;
+        self.set(response.ok().and_then(|response| response.get_ref().token.parse().ok()));
+    }
 }
 
-/// A KV client that accepts large responses.
-pub fn kv(url: &str, limit: Duration) -> KvClient<Channel> {
-    KvClient::new(channel(url, limit)).max_decoding_message_size(usize::MAX)
+impl Interceptor for Token {
+    fn call(
+        &mut self,
+        mut request: tonic::Request<()>,
+    ) -> Result<tonic::Request<()>, tonic::Status> {
+        if let Some(token) = self.get() {
+            request.metadata_mut().insert("token", token);
+        }
+        Ok(request)
+    }
+}
+
+/// A KV client without a token that accepts large responses.
+pub fn kv(url: &str, limit: Duration) -> Kv {
+    kv_over(channel(url, limit), Token::default())
+}
+
+fn kv_over(channel: Channel, token: Token) -> Kv {
+    KvClient::with_interceptor(channel, token).max_decoding_message_size(usize::MAX)
 }
 
 /// Runs one client until the run ends. Its choices follow from `seed`.
@@ -132,16 +169,29 @@ pub async fn client(shared: Arc<Shared>, number: usize, seed: u64, value_bytes_m
     // Clients with a short timeout send many requests; those with a long one see the server's own
     // errors.
     let limit = Duration::from_millis(if number.is_multiple_of(3) { 8000 } else { 1500 });
-    let mut members: Vec<KvClient<Channel>> =
-        shared.endpoints.iter().map(|url| kv(url, limit)).collect();
+    let token = Token::default();
+    let channels: Vec<Channel> = shared.endpoints.iter().map(|url| channel(url, limit)).collect();
+    let mut members: Vec<Kv> =
+        channels.iter().map(|channel| kv_over(channel.clone(), token.clone())).collect();
     while !shared.stopped() {
         let member = chooser.below(members.len());
+        if let Some(login) = shared.login.get().filter(|_| token.get().is_none()) {
+            token.log_in(channels[member].clone(), *login).await;
+        }
         let call = chooser.choose(
             shared.newest.load(Ordering::Relaxed),
             shared.compactable.load(Ordering::Relaxed),
         );
+        if matches!(call, Call::Compact { .. }) {
+            // Only root may compact. Without a token, the client's certificate names the user.
+            token.set(None);
+        }
         let answer = shared.execute(number, member, &mut members[member], call.clone()).await;
         chooser.learn(&call, &answer);
+        if answer == Response::Refused {
+            // The token may have ended.
+            token.set(None);
+        }
         let failed = matches!(answer, Response::Unknown | Response::Refused);
         // A dead member refuses immediately, so the client must not retry without a pause. This
         // limits the load, and waits for no condition.

@@ -151,7 +151,13 @@ impl Tenant {
             ..Default::default()
         };
         let member = self.random_member();
-        match kv(&self.shared.endpoints[member], REQUEST_TIMEOUT).put(request).await {
+        let mut client = kv(&self.shared.endpoints[member], REQUEST_TIMEOUT);
+        if self.random.random_bool(0.3) {
+            // The end of a lease must delete all of its keys, which `wait_all_expired` checks.
+            let key = format!("{}/second", tenancy.key).into();
+            let _ = client.put(PutRequest { key, ..request.clone() }).await;
+        }
+        match client.put(request).await {
             Ok(response) => {
                 tenancy.attached = response.into_inner().header.map(|header| header.revision)
             }

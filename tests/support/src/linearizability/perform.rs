@@ -1,18 +1,17 @@
 //! Sends an operation to a member, and converts the result for the history.
 
+use crate::linearizability::clients::Kv;
 use crate::linearizability::history::{Call, Compare, Op, OpResult, Response, Version};
-use rusd_api::etcdserverpb::kv_client::KvClient;
 use rusd_api::etcdserverpb::{
     self as pb, CompactionRequest, DeleteRangeRequest, PutRequest, RangeRequest, RequestOp,
     TxnRequest, compare, request_op, response_op,
 };
 use rusd_api::mvccpb::KeyValue;
-use tonic::transport::Channel;
 use tonic::{Code, Status};
 
 /// Sends a request to a member. Errors are recorded as responses, too. Panics on a response that
 /// etcd would never give.
-pub async fn perform(member: &mut KvClient<Channel>, call: &Call) -> Response {
+pub async fn perform(member: &mut Kv, call: &Call) -> Response {
     let result = match call {
         Call::Write { plain: true, success, .. } => plain(member, &success[0]).await,
         Call::Write { compares, success, failure, .. } => {
@@ -42,6 +41,8 @@ fn never_tried(status: &Status) -> bool {
         Code::OutOfRange,
         Code::FailedPrecondition,
         Code::ResourceExhausted,
+        Code::Unauthenticated,
+        Code::PermissionDenied,
     ];
     // The server returns exactly this deadline message if it found no leader to take the request.
     // The client's own timeout has another message.
@@ -50,7 +51,7 @@ fn never_tried(status: &Status) -> bool {
     refused.contains(&status.code()) || messages.contains(&status.message())
 }
 
-async fn plain(member: &mut KvClient<Channel>, op: &Op) -> Result<Response, Status> {
+async fn plain(member: &mut Kv, op: &Op) -> Result<Response, Status> {
     let (revision, done) = match op {
         Op::Put { key, value } => {
             let response = member.put(put_request(key, value)).await?.into_inner();
@@ -71,7 +72,7 @@ async fn plain(member: &mut KvClient<Channel>, op: &Op) -> Result<Response, Stat
 }
 
 async fn txn(
-    member: &mut KvClient<Channel>,
+    member: &mut Kv,
     compares: &[Compare],
     success: &[Op],
     failure: &[Op],
@@ -93,7 +94,7 @@ async fn txn(
 }
 
 async fn range(
-    member: &mut KvClient<Channel>,
+    member: &mut Kv,
     from: &str,
     to: &str,
     revision: i64,
@@ -119,11 +120,7 @@ async fn range(
     })
 }
 
-async fn compact(
-    member: &mut KvClient<Channel>,
-    revision: i64,
-    physical: bool,
-) -> Result<Response, Status> {
+async fn compact(member: &mut Kv, revision: i64, physical: bool) -> Result<Response, Status> {
     let response = member.compact(CompactionRequest { revision, physical }).await?.into_inner();
     Ok(Response::CompactedTo { header: header(response.header) })
 }

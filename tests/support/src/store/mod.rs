@@ -1,5 +1,6 @@
 //! Test fixture: a store without consensus, which applies entries as openraft would.
 
+pub mod altered;
 pub mod copies;
 pub mod moving;
 

@@ -1,7 +1,9 @@
 //! Reading, writing and syncing, on any kind of descriptor.
 
 use super::host::WORKING_DIRECTORY;
+use super::paths::{recorded, resolve};
 use super::{to_c, to_int};
+use crate::directories::Directories;
 use crate::disk::{BLOCK_BYTES, CAPACITY_BYTES};
 use crate::scheduler::Wait;
 use crate::{SysResult, kernel, threads};
@@ -30,7 +32,14 @@ unsafe extern "C" fn open64(path: *const c_char, flags: c_int, mode: c_uint) -> 
     }
     // Not every real file system has direct I/O, and the sync of `O_DSYNC` is simulated.
     let real_flags = flags & !(libc::O_DIRECT | libc::O_SYNC);
-    let opened = unsafe { real!(libc::SYS_openat, libc::AT_FDCWD, path, real_flags, mode) };
+    let creates = flags & libc::O_CREAT != 0;
+    let opened = recorded(
+        |_| {
+            creates
+                .then(|| Directories::before_create(&unsafe { resolve(libc::AT_FDCWD, path) }))?
+        },
+        || unsafe { real!(libc::SYS_openat, libc::AT_FDCWD, path, real_flags, mode) },
+    );
     to_int(opened.inspect(|fd| {
         kernel::try_with(|kernel| kernel.files.open(*fd as c_int, flags));
     }))

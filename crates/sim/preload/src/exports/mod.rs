@@ -5,6 +5,7 @@ pub mod host;
 mod io;
 mod names;
 mod net;
+mod paths;
 mod process;
 
 use crate::SysResult;

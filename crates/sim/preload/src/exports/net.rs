@@ -53,7 +53,7 @@ extern "C" fn socket(domain: c_int, kind: c_int, _: c_int) -> c_int {
 
 #[unsafe(no_mangle)]
 unsafe extern "C" fn bind(fd: c_int, address: *const sockaddr_in, _: socklen_t) -> c_int {
-    to_int(sockets(|sockets| sockets.bind(fd, unsafe { read_address(address) }.port())))
+    to_int(sockets(|sockets| sockets.bind(fd, unsafe { read_address(address) })))
 }
 
 #[unsafe(no_mangle)]

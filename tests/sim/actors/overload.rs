@@ -1,10 +1,11 @@
 //! A phase in which writers that retry offer far more than the slow disks can take. Most of what is
 //! applied must be acknowledged, small writes must get through, and the leader must stay.
 
+use super::{Actor, Phase};
 use crate::checks;
 use crate::cluster::{Cluster, connect, request, request_over};
 use crate::faults;
-use rusd_sim::protocol::{Command, Disk, MILLISECOND};
+use rusd_sim::protocol::{Disk, MILLISECOND};
 use rusd_testkit::values::incompressible;
 use std::cell::Cell;
 use std::time::{Duration, Instant};
@@ -14,25 +15,22 @@ const VALUE_BYTES: usize = 400_000;
 const DURATION: Duration = Duration::from_secs(20);
 const TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Whether this seed has the phase. It takes as long as several other runs.
-pub fn is_due(cluster: &Cluster, seed: u64) -> bool {
-    let world = &cluster.world;
-    seed % 12 == 4
-        && cluster.members().len() <= 3
-        && !world.has_mixed_timeouts
-        && world.election_timeout >= Duration::from_secs(1)
-}
+/// It takes as long as several other runs.
+pub const ACTOR: Actor = Actor {
+    name: "overload",
+    phase: Phase::Last,
+    share: 0.08,
+    prepare: |world| !world.has_mixed_timeouts && world.election_timeout >= Duration::from_secs(1),
+    run: |cluster| Box::pin(run(cluster)),
+};
 
-/// The cluster must be idle and healthy.
-pub async fn check(cluster: &Cluster) {
-    println!("OVERLOAD");
+async fn run(cluster: &Cluster) {
     let members = cluster.members();
-    cluster.has_default_sizes.set(true);
-    for seat in &members {
-        cluster.stop(*seat, Command::Kill);
-        cluster.restart(*seat);
+    if members.len() > 3 {
+        return;
     }
-    checks::recovery(cluster).await;
+    cluster.has_default_sizes.set(true);
+    cluster.restart_all_with(Vec::new()).await;
     let progress = async || {
         let status = request(members[0], TIMEOUT, async |client| client.status().await).await;
         status.map(|it| (it.raft_term, it.header.unwrap_or_default().revision)).unwrap_or_default()

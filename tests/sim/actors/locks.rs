@@ -2,8 +2,9 @@
 //! any member with the same lease, and may cancel the old call only after that. Their leases
 //! outlast the run, so a client holds from its successful call until it first tries to release.
 
+use super::{Actor, Phase};
 use crate::checks::{REQUEST_TIMEOUT, RETRY_DELAY};
-use crate::cluster::{Cluster, connect, name, request_over};
+use crate::cluster::{Cluster, Connections, name, request_over};
 use crate::leases;
 use futures::future::join_all;
 use rusd::pb::etcdserverpb::{LeaseGrantRequest, RangeRequest};
@@ -14,53 +15,38 @@ use std::time::Duration;
 use tokio::time::{sleep, timeout};
 use tonic::Request;
 
-/// One in this many seeds has these clients.
-const SEEDS_PER_CONTEST: u64 = 2;
 const CONTENDERS: usize = 3;
 /// Below the ids of `leases.rs`.
 const FIRST_LEASE: i64 = 1 << 29;
 const TTL_SECS: i64 = 100_000;
 
-/// Runs the clients during `faults`, after which the cluster must have recovered.
-pub async fn contend_during(cluster: &Cluster, seed: u64, faults: impl Future<Output = ()>) {
-    if !seed.is_multiple_of(SEEDS_PER_CONTEST) {
-        return faults.await;
-    }
+pub const ACTOR: Actor = Actor {
+    name: "locks",
+    phase: Phase::DuringFaults,
+    share: 0.5,
+    prepare: |_| true,
+    run: |cluster| Box::pin(run(cluster)),
+};
+
+async fn run(cluster: &Cluster) {
     let contest = Contest {
         cluster,
-        clients: (0..cluster.seats.len()).map(|seat| connect(seat, REQUEST_TIMEOUT)).collect(),
+        connections: Connections::new(cluster),
         holders: Default::default(),
         next_lease: Cell::new(FIRST_LEASE),
-        is_over: Cell::new(false),
     };
-    let clients = async {
-        let services = SERVICES.repeat(CONTENDERS).into_iter();
-        join_all(services.map(|service| contest.contend(service))).await;
-        // A grant of unknown outcome may have left a lease.
-        join_all((FIRST_LEASE..contest.next_lease.get()).map(|id| contest.revoke(id))).await;
-    };
-    let deadline = async {
-        faults.await;
-        contest.is_over.set(true);
-        if !cluster.has_violations() {
-            sleep(cluster.world.progress_timeout() * CONTENDERS as u32).await;
-            cluster.violation("a lock or an election is stuck after the faults");
-        }
-    };
-    tokio::select! {
-        () = clients => {}
-        () = deadline => {}
-    }
+    let services = SERVICES.repeat(CONTENDERS).into_iter();
+    join_all(services.map(|service| contest.contend(service))).await;
+    // A grant of unknown outcome may have left a lease.
+    join_all((FIRST_LEASE..contest.next_lease.get()).map(|id| contest.revoke(id))).await;
 }
 
 struct Contest<'a> {
     cluster: &'a Cluster,
-    /// By seat. A connection costs more real time than a call.
-    clients: Vec<Client>,
+    connections: Connections,
     /// The holder's lease, for each service.
     holders: [Cell<Option<i64>>; SERVICES.len()],
     next_lease: Cell<i64>,
-    is_over: Cell<bool>,
 }
 
 impl Contest<'_> {
@@ -73,7 +59,7 @@ impl Contest<'_> {
                 None => sleep(cluster.world.election_timeout).await,
             }
         };
-        while !self.is_over.get() {
+        while !self.cluster.are_faults_over.get() {
             let held = self.acquire(service, lease).await;
             if let Some(other) = holder.replace(Some(lease)) {
                 cluster.violation(format!("{service:?}: {lease:x} and {other:x} both hold it"));
@@ -148,7 +134,7 @@ impl Contest<'_> {
         let range =
             RangeRequest { key, revision, serializable: revision > 0, ..Default::default() };
         let read = async |mut client: Client| client.kv.range(range).await;
-        let fault = match request_over(self.clients[seat].clone(), self.wait_time(), read).await {
+        let fault = match request_over(self.connections.to(seat), self.wait_time(), read).await {
             Ok(found) if found.get_ref().kvs.is_empty() => "the holder has lost its key".into(),
             Err(error) if error.contains("future revision") => error,
             _ => return,
@@ -170,12 +156,12 @@ impl Contest<'_> {
     }
 
     fn client(&self) -> Client {
-        self.clients[self.cluster.pick(&self.cluster.members())].clone()
+        self.connections.any(self.cluster)
     }
 
     /// How long a client waits for a call: from a part of a commit to several elections.
     fn wait_time(&self) -> Duration {
-        if self.is_over.get() {
+        if self.cluster.are_faults_over.get() {
             return REQUEST_TIMEOUT;
         }
         let longest = self.cluster.pick(&[10, 300, 1000, 3000, 6000]);

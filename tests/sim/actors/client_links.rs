@@ -1,0 +1,173 @@
+//! A client whose link fails, while its member stays healthy. Like most libraries, it sends no
+//! pings.
+//!
+//! Its watch must deliver every event, or end with an error. A Lock or Campaign whose deadline has
+//! passed must leave the queue, although the client's cancellation does not arrive.
+
+use super::{Actor, Phase};
+use crate::checks::RETRY_DELAY;
+use crate::cluster::{Cluster, client_url, host, name, until_ok};
+use rusd::pb::etcdserverpb::{LeaseGrantRequest, LeaseRevokeRequest, RangeRequest, WatchResponse};
+use rusd_sim::protocol::{Command, Link, REMOTE_HOST, SECOND, address};
+use rusd_testkit::client::{Client, channel_over, dialer};
+use rusd_testkit::contender::{SERVICES, Service};
+use rusd_testkit::linearizability::wire::{Range, WatchRequests};
+use std::time::Duration;
+use tokio::time::{sleep, timeout};
+use tonic::{Request, Streaming};
+
+pub const ACTOR: Actor = Actor {
+    name: "client_links",
+    phase: Phase::Afterwards,
+    share: 0.4,
+    // The previous release closed such connections.
+    prepare: |world| !world.has_former_members,
+    run: |cluster| Box::pin(run(cluster)),
+};
+
+const KEY: &str = "other/remote";
+/// TCP's longest pause between two retransmissions, and time to spare.
+const DELIVERY_TIMEOUT: Duration = Duration::from_secs(180);
+const LOCK_TIMEOUT: Duration = Duration::from_secs(10);
+
+#[derive(Clone, Copy, Debug, PartialEq)]
+enum LinkFault {
+    Cut,
+    /// Only the member's packets are lost.
+    CutFromMember,
+    Loss,
+    Congestion,
+    /// The link works, but the client reads nothing.
+    SlowReader,
+}
+
+async fn run(cluster: &Cluster) {
+    use LinkFault::*;
+    let seat = cluster.pick(&cluster.members());
+    let remote = dialer().from_address(Some(address(REMOTE_HOST).into()));
+    let client = Client::over(channel_over(remote, &client_url(seat), Duration::from_secs(3600)));
+    set_link(cluster, seat, None);
+    if cluster.chance(0.4) {
+        abandon_call(cluster, seat, client, cluster.pick(&SERVICES)).await;
+    } else {
+        let fault = cluster.pick(&[Cut, Cut, Cut, CutFromMember, Loss, Congestion, SlowReader]);
+        watch_through(cluster, seat, client, fault).await;
+    }
+}
+
+fn set_link(cluster: &Cluster, seat: usize, fault: Option<LinkFault>) {
+    let healthy = Link { latency: cluster.world.seats[seat].client_latency, ..Link::default() };
+    let back = match fault {
+        Some(LinkFault::Cut | LinkFault::CutFromMember) => Link { is_cut: true, ..healthy },
+        Some(LinkFault::Loss) => Link { loss_percent: 40, ..healthy },
+        Some(LinkFault::Congestion) => Link { jitter: 30 * SECOND, ..healthy },
+        Some(LinkFault::SlowReader) | None => healthy,
+    };
+    let forth = if fault == Some(LinkFault::CutFromMember) { healthy } else { back };
+    cluster.execute(Command::Link(REMOTE_HOST, host(seat), forth));
+    cluster.execute(Command::Link(host(seat), REMOTE_HOST, back));
+}
+
+async fn watch_through(cluster: &Cluster, seat: usize, mut client: Client, fault: LinkFault) {
+    let put = async |bytes| {
+        until_ok(cluster, async |client| client.put(KEY, vec![b'v'; bytes]).await).await
+    };
+    let start = put(1).await;
+    let range = Range { from: KEY.into(), to: format!("{KEY}\0") };
+    let (_requests, incoming) = WatchRequests::new(&range, start, false);
+    let mut responses = match client.watch.watch(incoming).await {
+        Ok(responses) => responses.into_inner(),
+        Err(status) => return cluster.violation(format!("no watch on {}: {status}", name(seat))),
+    };
+    let mut version = None;
+    read_until(cluster, &mut responses, &mut version, start).await;
+    let outage = Duration::from_secs(cluster.pick(&[2, 25, 35, 100]));
+    println!("FAULT {fault:?} for {outage:?} between a client and {}", name(seat));
+    set_link(cluster, seat, Some(fault));
+    // These fill the window of a client that does not read.
+    let bytes = if fault == LinkFault::SlowReader && cluster.world.is_fast() { 600_000 } else { 1 };
+    for _ in 0..cluster.pick(&[0, 1, 6]) {
+        put(bytes).await;
+    }
+    sleep(outage).await;
+    set_link(cluster, seat, None);
+    let last = put(1).await;
+    let reading = read_until(cluster, &mut responses, &mut version, last);
+    match timeout(DELIVERY_TIMEOUT, reading).await {
+        Ok(true) => println!("the watch has survived its link's fault"),
+        Ok(false) => println!("the watch has ended with an error"),
+        Err(_) => cluster.violation(format!("a watch is silent after {fault:?} for {outage:?}")),
+    }
+}
+
+/// Reads the events up to a revision, of which none may be missing. Returns false after an error.
+async fn read_until(
+    cluster: &Cluster,
+    responses: &mut Streaming<WatchResponse>,
+    version: &mut Option<i64>,
+    revision: i64,
+) -> bool {
+    while let Ok(Some(response)) = responses.message().await {
+        if response.canceled {
+            return false;
+        }
+        for kv in response.events.into_iter().filter_map(|event| event.kv) {
+            if version.replace(kv.version).is_some_and(|before| kv.version != before + 1) {
+                cluster.violation(format!(
+                    "a watch has missed the event before revision {}",
+                    kv.mod_revision
+                ));
+            }
+            if kv.mod_revision >= revision {
+                return true;
+            }
+        }
+    }
+    false
+}
+
+async fn abandon_call(cluster: &Cluster, seat: usize, client: Client, service: Service) {
+    let grant = async || {
+        let grant = LeaseGrantRequest { ttl: 100_000, id: 0 };
+        until_ok(cluster, async |mut client| client.lease.lease_grant(grant).await)
+            .await
+            .into_inner()
+            .id
+    };
+    let (holder, waiter) = (grant().await, grant().await);
+    until_ok(cluster, async |client| service.acquire(client, Request::new(holder)).await).await;
+    let is_queued = async || {
+        let range = RangeRequest {
+            key: format!("{}/{waiter:x}", service.name()).into(),
+            ..Default::default()
+        };
+        until_ok(cluster, async |mut client| client.kv.range(range.clone()).await)
+            .await
+            .get_ref()
+            .count
+            > 0
+    };
+    let mut request = Request::new(waiter);
+    request.set_timeout(LOCK_TIMEOUT);
+    let call = tokio::spawn(service.acquire(client, request));
+    while !call.is_finished() && !is_queued().await {
+        sleep(RETRY_DELAY).await;
+    }
+    println!("FAULT Cut between a waiting client and {}", name(seat));
+    set_link(cluster, seat, Some(LinkFault::Cut));
+    sleep(LOCK_TIMEOUT).await;
+    let leaves = async {
+        while is_queued().await {
+            sleep(RETRY_DELAY * 5).await;
+        }
+    };
+    match timeout(cluster.world.progress_timeout(), leaves).await {
+        Ok(()) => println!("the waiter has left at its deadline"),
+        Err(_) => cluster.violation(format!("a {service:?} call waits on after its deadline")),
+    }
+    set_link(cluster, seat, None);
+    for id in [holder, waiter] {
+        let mut client = crate::cluster::connect(seat, LOCK_TIMEOUT);
+        let _ = client.lease.lease_revoke(LeaseRevokeRequest { id }).await;
+    }
+}

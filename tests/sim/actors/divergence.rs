@@ -1,0 +1,119 @@
+//! One member's state differs from the others', with correct checksums. It must leave service, keep
+//! that state through any fault, and save a copy of it before it takes the majority's.
+
+use super::{Actor, Phase};
+use crate::checks::{self, REQUEST_TIMEOUT, RETRY_DELAY};
+use crate::cluster::{Cluster, client_url, directory, metric, name, request, until_ok};
+use crate::scenario::episode;
+use rusd::pb::repair::AcceptMajorityRequest;
+use rusd::pb::repair::repair_client::RepairClient;
+use rusd_sim::protocol::Command;
+use rusd_storage::command::Put;
+use rusd_testkit::client::channel;
+use rusd_testkit::store::altered::alter_put;
+use tokio::time::{sleep, timeout};
+
+pub const ACTOR: Actor = Actor {
+    name: "divergence",
+    phase: Phase::Afterwards,
+    share: 0.3,
+    prepare: |world| {
+        // Until it notices, the member would call a continuous backup damaged.
+        let has_backup = world.flags.iter().any(|flag| flag.starts_with(crate::backup::FLAG));
+        let suits = world.members >= 3 && !world.has_wal_dir && !has_backup;
+        world.flags.extend(suits.then(|| "--corrupt-check-time=10s".into()));
+        suits
+    },
+    run: |cluster| Box::pin(run(cluster)),
+};
+
+const KEY: &str = "other/diverged";
+const RIGHT: &str = "what the majority has";
+const WRONG: &str = "what only one member has";
+
+async fn run(cluster: &Cluster) {
+    let seat = cluster.victim().await;
+    let state = &cluster.seats[seat];
+    if cluster.members().len() < 3 || !diverge(cluster, seat).await {
+        return checks::recovery(cluster).await;
+    }
+    let is_detected = async {
+        while metric(seat, "rusd_damaged{condition=\"diverged\"}").await != Some(1.0) {
+            sleep(RETRY_DELAY * 10).await;
+        }
+    };
+    if timeout(cluster.world.progress_timeout() * 2, is_detected).await.is_err() {
+        return cluster.violation(format!("{} differs, and has not noticed", name(seat)));
+    }
+    // It refuses snapshots, so the quorum must not need it.
+    state.is_in_transition.set(true);
+    let others_write = async {
+        loop {
+            let _ = checks::write(cluster.pick(&cluster.members())).await;
+            sleep(RETRY_DELAY).await;
+        }
+    };
+    tokio::select! {
+        () = episode(cluster, false) => {}
+        () = others_write => {}
+    }
+    let read =
+        async || request(seat, REQUEST_TIMEOUT, async |client| client.read(KEY, true).await).await;
+    if let Ok(value) = read().await {
+        cluster.violation(format!(
+            "{} differs, but serves {:?}",
+            name(seat),
+            value.map(String::from_utf8)
+        ));
+    }
+    // A restart forgets the decision, and the operator repeats it.
+    while read().await.is_err() {
+        if accept_majority(seat).await && cluster.chance(0.3) {
+            println!("FAULT PowerCut at {}", name(seat));
+            cluster.pause(1).await;
+            cluster.stop(seat, Command::PowerCut);
+            cluster.restart(seat);
+        }
+        sleep(cluster.world.election_timeout * 3).await;
+    }
+    state.is_in_transition.set(false);
+    checks::recovery(cluster).await;
+    state.differs.set(false);
+    if read().await.is_ok_and(|value| value != Some(RIGHT.into())) || !has_kept_copy(seat) {
+        return cluster
+            .violation(format!("{} lacks the majority's state, or a copy of its own", name(seat)));
+    }
+    println!("{} has accepted the majority's state", name(seat));
+}
+
+/// Changes a put in the member's log. That fails if its state on disk already has the put.
+async fn diverge(cluster: &Cluster, seat: usize) -> bool {
+    let revision = until_ok(cluster, async |client| client.put(KEY, RIGHT).await).await;
+    checks::writes_through(cluster, &[seat]).await;
+    cluster.stop(seat, Command::Kill);
+    // A retry may have written the key twice.
+    let change = |put: Put| (put.key == KEY).then(|| Put { value: WRONG.into(), ..put });
+    let has_changed = alter_put(&directory(seat).join("data"), change);
+    println!("FAULT Divergence at {} and revision {revision}: {has_changed}", name(seat));
+    cluster.seats[seat].differs.set(has_changed);
+    cluster.restart(seat);
+    has_changed
+}
+
+async fn accept_majority(seat: usize) -> bool {
+    let accepted = request(seat, REQUEST_TIMEOUT, async |client| {
+        let member_id = client.status().await?.header.unwrap_or_default().member_id;
+        let mut service = RepairClient::new(channel(&client_url(seat), REQUEST_TIMEOUT));
+        service.accept_majority(AcceptMajorityRequest { member_id }).await.map(drop)
+    })
+    .await;
+    println!("accept-majority at {}: {accepted:?}", name(seat));
+    accepted.is_ok()
+}
+
+fn has_kept_copy(seat: usize) -> bool {
+    let files =
+        std::fs::read_dir(directory(seat).join("data/replaced")).into_iter().flatten().flatten();
+    let mut contents = files.filter_map(|file| std::fs::read(file.path()).ok());
+    contents.any(|bytes| bytes.windows(WRONG.len()).any(|part| part == WRONG.as_bytes()))
+}

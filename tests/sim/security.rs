@@ -1,0 +1,195 @@
+//! TLS and users, which most seeds have.
+//!
+//! Members and clients present certificates of one CA. The scenario's own certificate names the
+//! user `root`. The recorded clients log in as [`APP`], with simple tokens or with JWTs.
+
+use crate::cluster::{Cluster, host, name, until_ok};
+use crate::names::host_name;
+use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair};
+use rusd::pb::authpb::{Permission, UserAddOptions, permission};
+use rusd::pb::etcdserverpb as pb;
+use rusd_sim::protocol::address;
+use rusd_transport::Dialer;
+use rusd_transport::tls::{Connector, PairFiles, Settings};
+use std::sync::{Arc, OnceLock};
+use std::time::{Duration, SystemTime};
+
+/// The user of the recorded clients, and its password.
+pub const APP: (&str, &str) = ("app", "secret");
+/// Longer than any run, even on a clock that is a day off.
+pub const LONG_VALIDITY: Duration = Duration::from_secs(90 * 86_400);
+/// Every host's directory is beside this one.
+const DIRECTORY: &str = "../pki";
+
+/// It exists only in a world with TLS.
+static AUTHORITY: OnceLock<Issuer<'static, KeyPair>> = OnceLock::new();
+
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub enum Tokens {
+    Simple,
+    Signed,
+}
+
+pub fn has_tls() -> bool {
+    AUTHORITY.get().is_some()
+}
+
+pub fn scheme() -> &'static str {
+    if has_tls() { "https" } else { "http" }
+}
+
+/// Creates the CA and all certificates, and makes the clients of this process use them. Returns the
+/// flags that all members share.
+pub fn set_up(seats: usize, tokens: Tokens) -> Vec<String> {
+    std::fs::create_dir(DIRECTORY).expect("the real disk works");
+    let mut parameters = parameters("ca", Vec::new(), LONG_VALIDITY);
+    parameters.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+    let key = KeyPair::generate().expect("a key");
+    replace("ca.crt", &parameters.self_signed(&key).expect("a certificate").pem());
+    AUTHORITY.get_or_init(|| Issuer::new(parameters, key));
+    (0..seats).for_each(|seat| issue_for(seat, LONG_VALIDITY).install());
+    issue("root", Vec::new(), LONG_VALIDITY).install();
+    let settings = Settings {
+        pair: Some(PairFiles {
+            certificate: path("root.crt").into(),
+            key: path("root.key").into(),
+        }),
+        trusted_ca: Some(path("ca.crt").into()),
+        ..Settings::default()
+    };
+    let connector = Connector::new(&settings).expect("the files are valid");
+    rusd_testkit::client::dial_with(Dialer::new(Arc::new(connector)));
+    let mut flags = vec!["--bcrypt-cost=4".to_owned()];
+    for side in ["", "peer-"] {
+        flags.push(format!("--{side}trusted-ca-file={}", path("ca.crt")));
+        flags.push(format!("--{side}client-cert-auth=true"));
+    }
+    if tokens == Tokens::Signed {
+        replace("jwt.key", "a secret that all members share, of more than 32 bytes");
+        // A clock that is a day off must not end every token.
+        flags.push(format!(
+            "--auth-token=jwt,sign-method=HS256,ttl=100h,priv-key={}",
+            path("jwt.key")
+        ));
+    }
+    flags
+}
+
+/// The flags that name a member's own files.
+pub fn member_flags(seat: usize) -> Vec<String> {
+    let files = [("cert", "crt"), ("key", "key")];
+    let of_side = |side| {
+        files.map(|(flag, kind)| format!("--{side}{flag}-file={}.{kind}", path(&name(seat))))
+    };
+    if has_tls() { [of_side(""), of_side("peer-")].concat() } else { Vec::new() }
+}
+
+/// The flags with which a command acts as root.
+pub fn command_flags() -> Vec<String> {
+    let files = [("cacert", "ca.crt"), ("cert", "root.crt"), ("key", "root.key")];
+    files
+        .iter()
+        .filter(|_| has_tls())
+        .map(|(flag, file)| format!("--{flag}={}", path(file)))
+        .collect()
+}
+
+/// A certificate and its key that are not on the disk yet.
+pub struct Pair {
+    name: String,
+    certificate: String,
+    key: String,
+}
+
+impl Pair {
+    pub fn install_key(&self) {
+        replace(&format!("{}.key", self.name), &self.key);
+    }
+
+    pub fn install(&self) {
+        self.install_key();
+        replace(&format!("{}.crt", self.name), &self.certificate);
+    }
+}
+
+/// A member's pair, for its address and its host name. It expires after `validity`.
+pub fn issue_for(seat: usize, validity: Duration) -> Pair {
+    issue(&name(seat), vec![address(host(seat)).to_string(), host_name(seat)], validity)
+}
+
+fn issue(name: &str, hosts: Vec<String>, validity: Duration) -> Pair {
+    let key = KeyPair::generate().expect("a key");
+    let signed = parameters(name, hosts, validity).signed_by(&key, AUTHORITY.get().expect("a CA"));
+    Pair {
+        name: name.into(),
+        certificate: signed.expect("a certificate").pem(),
+        key: key.serialize_pem(),
+    }
+}
+
+fn parameters(name: &str, hosts: Vec<String>, validity: Duration) -> CertificateParams {
+    let mut parameters = CertificateParams::new(hosts).expect("valid names");
+    parameters.distinguished_name.push(DnType::CommonName, name);
+    parameters.not_before = (SystemTime::now() - LONG_VALIDITY).into();
+    parameters.not_after = (SystemTime::now() + validity).into();
+    parameters
+}
+
+fn path(file: &str) -> String {
+    format!("{DIRECTORY}/{file}")
+}
+
+/// Each version is a new file. Otherwise the real time would decide whether a member sees a change.
+fn replace(file: &str, text: &str) {
+    std::fs::write(path("new"), text).expect("the real disk works");
+    std::fs::rename(path("new"), path(file)).expect("the real disk works");
+}
+
+/// The permission to read and write the keys from `key` to `range_end`.
+pub fn permission(key: &str, range_end: &str) -> Option<Permission> {
+    let perm_type = permission::Type::Readwrite.into();
+    Some(Permission {
+        perm_type,
+        key: key.to_owned().into(),
+        range_end: range_end.to_owned().into(),
+    })
+}
+
+/// Adds `root` and [`APP`], and turns authentication on. It retries through any fault.
+pub async fn enable_users(cluster: &Cluster) {
+    /// A retry finds what an attempt with an unknown outcome has done.
+    fn done<T>(result: Result<T, tonic::Status>) -> Result<(), tonic::Status> {
+        result.map(drop).or_else(|status| {
+            if status.message().contains("already exists") { Ok(()) } else { Err(status) }
+        })
+    }
+    for (name, password) in [("root", ""), APP] {
+        until_ok(cluster, async |mut client| {
+            let options = Some(UserAddOptions { no_password: password.is_empty() });
+            let user = pb::AuthUserAddRequest {
+                name: name.into(),
+                password: password.into(),
+                options,
+                ..Default::default()
+            };
+            done(client.auth.user_add(user).await)?;
+            done(client.auth.role_add(pb::AuthRoleAddRequest { name: name.into() }).await)?;
+            let grant = pb::AuthRoleGrantPermissionRequest {
+                name: name.into(),
+                perm: permission("\0", "\0"),
+            };
+            client.auth.role_grant_permission(grant).await?;
+            client
+                .auth
+                .user_grant_role(pb::AuthUserGrantRoleRequest {
+                    user: name.into(),
+                    role: name.into(),
+                })
+                .await
+        })
+        .await;
+    }
+    until_ok(cluster, async |mut client| client.auth.auth_enable(pb::AuthEnableRequest {}).await)
+        .await;
+    println!("authentication is on");
+}
