@@ -43,6 +43,7 @@ soak            night alone  binary a small Kubernetes for an hour, in 1 GB of m
 fuzz-parsers    night alone  source each parser that faces a network, guided by coverage, for MINUTES in all
 crash-sweep     night alone  source each crash point and flipped bit of small stores; PART=3/20 chooses a part
 model           night alone  source the models of membership and repair, with one more fault
+planted-bugs    night alone  source the simulation must find each bug that a patch plants
 outside-crate   night shared source a crate outside the workspace embeds a cluster
 macos           night shared source a type check for macOS
 deny            night shared source advisories, licenses and sources of the dependencies
@@ -208,6 +209,9 @@ run_model() {
     export MODEL_EVENTS=${EVENTS:-1}
     run_all "cargo_test --test model -- --nocapture" "cargo_test --lib repair::model -- --nocapture"
 }
+
+build_planted_bugs() { cargo_test --no-run; }
+run_planted_bugs() { scripts/planted-bugs.sh; }
 
 build_outside_crate() { scripts/outside-crate.sh --build; }
 run_outside_crate() { scripts/outside-crate.sh; }

@@ -99,6 +99,7 @@ jobs:
             target/kubernetes-tests
             target/fuzz
             target/sim
+            target/planted/*.log
             target/release/rusd
           if-no-files-found: ignore
           retention-days: 14

@@ -9,11 +9,13 @@
 //! | `released_api` | what the last release exported still compiles |
 //! | `documents` | links, paths, log lines, metrics and figures in documents |
 //! | `suites` | every test has a runner, and the commands that name one exist |
+//! | `planted` | the patches that plant bugs still apply |
 
 mod circles;
 mod documents;
 mod layers;
 mod messages;
+mod planted;
 #[cfg(feature = "cli")]
 mod released_api;
 mod sizes;
