@@ -21,7 +21,7 @@ use tonic::{Code, Status};
 
 /// HTTP/2 gives the connection's window to its streams in turn, and to each for all the data that
 /// it has queued. So a stream queues only this much, or a small response would wait for all of it.
-const SLICE_BYTES: usize = 16 << 10;
+pub const SLICE_BYTES: usize = 16 << 10;
 
 type BoxError = Box<dyn std::error::Error + Send + Sync>;
 

@@ -26,6 +26,7 @@ mod slow_log;
 mod traced;
 
 use self::body::MeteredRequest;
+pub(crate) use self::body::SLICE_BYTES;
 pub use self::body::{RequestBody, ResponseBody};
 use self::collect::Collector;
 use self::expiry::Expiry;

@@ -128,7 +128,8 @@ impl Gateway {
         };
         Ok(match with_deadline(deadline, rpc).await {
             Ok((response, permit)) => {
-                JsonResponse::new(response, method, disconnected.clone(), permit).send().await
+                let json = JsonResponse::new(response, method, disconnected.clone(), permit);
+                json.over(parts.version).send().await
             }
             Err(status) if method.is_server_streaming => error::stream_error(&status),
             Err(status) => return Err(status),

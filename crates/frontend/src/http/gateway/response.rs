@@ -1,14 +1,14 @@
 //! Transcodes gRPC response bodies to JSON, chunk by chunk, with backpressure from the client.
-//! In a stream each chunk is one message, because some clients parse it as one.
+//! In a stream over HTTP/1 each chunk is one message, because some clients parse it as one.
 
 use super::json::JsonWriter;
 use super::schema::Method;
 use super::{cancelled, error, json_response};
-use crate::grpc::middleware::ResponseBody;
+use crate::grpc::middleware::{ResponseBody, SLICE_BYTES};
 use axum::body::Body;
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
-use http::{HeaderValue, StatusCode};
+use http::{HeaderValue, StatusCode, Version};
 use http_body::Frame;
 use std::future::poll_fn;
 use std::pin::Pin;
@@ -28,6 +28,8 @@ pub struct JsonResponse {
     end: Option<Status>,
     disconnected: Pin<Box<WaitForCancellationFutureOwned>>,
     is_stream: bool,
+    /// A longer line of a stream is sent in several chunks.
+    chunk_bytes_max: usize,
     /// Buffered output, which is sent first.
     first: Bytes,
     /// Complete lines of a stream that are not sent yet.
@@ -55,11 +57,21 @@ impl JsonResponse {
             end,
             disconnected: Box::pin(disconnected.cancelled_owned()),
             is_stream: method.is_server_streaming,
+            chunk_bytes_max: usize::MAX,
             first: Bytes::new(),
             lines: Bytes::new(),
             partial_line: Vec::new(),
             ended: false,
             _permit: permit,
+        }
+    }
+
+    /// Over HTTP/2 a large message must leave room for the other streams of its connection.
+    pub fn over(self, version: Version) -> Self {
+        if version == Version::HTTP_2 {
+            Self { chunk_bytes_max: SLICE_BYTES, ..self }
+        } else {
+            self
         }
     }
 
@@ -86,13 +98,15 @@ impl JsonResponse {
 
     fn poll_chunk(&mut self, cx: &mut Context<'_>) -> Poll<Option<Result<Bytes, Status>>> {
         loop {
-            if let Some(end) = memchr::memchr(b'\n', &self.lines) {
-                let line = self.lines.split_to(end + 1);
+            if !self.lines.is_empty() {
+                let most = &self.lines[..self.lines.len().min(self.chunk_bytes_max)];
+                let end = memchr::memchr(b'\n', most).map_or(most.len(), |newline| newline + 1);
+                let chunk = self.lines.split_to(end);
                 if self.lines.is_empty() {
                     // An idle stream must not retain its last buffer.
                     self.lines = Bytes::new();
                 }
-                return Poll::Ready(Some(Ok(line)));
+                return Poll::Ready(Some(Ok(chunk)));
             }
             let mut text = match ready!(self.poll_text(cx)) {
                 Some(Ok(text)) if self.is_stream => text,
@@ -178,5 +192,34 @@ impl http_body::Body for JsonResponse {
             }
             None => None,
         })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use futures::TryStreamExt;
+    use prost::Message;
+    use rusd_api::etcdserverpb::SnapshotResponse;
+    use std::sync::Arc;
+    use tokio::sync::Semaphore;
+
+    /// The chunks of a stream with one large message.
+    async fn chunks(version: Version) -> Vec<Bytes> {
+        let message = SnapshotResponse { blob: vec![7; 100_000].into(), ..Default::default() };
+        let length = u32::try_from(message.encoded_len()).unwrap().to_be_bytes();
+        let framed = [&[0], &length[..], &message.encode_to_vec()].concat();
+        let response = http::Response::new(ResponseBody::Web(framed.into()));
+        let method = super::super::routes::find("/v3/maintenance/snapshot").unwrap();
+        let permit = Arc::new(Semaphore::new(1)).try_acquire_owned().unwrap();
+        let json = JsonResponse::new(response, method, CancellationToken::new(), permit);
+        json.over(version).send().await.into_body().into_data_stream().try_collect().await.unwrap()
+    }
+
+    #[tokio::test]
+    async fn a_message_is_one_chunk_over_http1_and_slices_over_http2() {
+        let (whole, slices) = (chunks(Version::HTTP_11).await, chunks(Version::HTTP_2).await);
+        assert_eq!(whole, [slices.concat()]);
+        assert_eq!(slices.iter().map(Bytes::len).max(), Some(SLICE_BYTES));
     }
 }
