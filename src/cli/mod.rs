@@ -244,8 +244,9 @@ fn reject_config(message: &str, advice: Option<&str>) -> ExitCode {
 /// The text of `member/snap/db` for commands that take no flags of a member. The next start
 /// corrects the place of the snapshots in it.
 fn database_note() -> Option<String> {
-    let value = std::env::var(rusd_config::flags::environment_name("rusd-drop-in")).ok()?;
-    let is_drop_in = rusd_gocompat::parse_bool(&value).unwrap_or(false);
+    let mut variables = environment();
+    variables.retain(|(name, _)| *name == rusd_config::flags::environment_name("rusd-drop-in"));
+    let is_drop_in = Flags::read(&[], &variables).ok()?.boolean("rusd-drop-in");
     is_drop_in.then(|| rusd_identity::drop_in::note(None))
 }
 
