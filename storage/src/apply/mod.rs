@@ -36,7 +36,7 @@ use crate::cluster::{Cluster, IMPORTS_BEGIN, Origin};
 use crate::command::proposal::Command;
 use crate::command::state::{self, delta};
 use crate::command::{
-    self, AlarmType, ApplyResult, ChangeMember, MemberRecord, Proposal, Response,
+    self, AlarmType, ApplyResult, ChangeMember, MemberRecord, Proposal, Response, TokenChange,
 };
 use crate::error::{Rejection, StorageError};
 use crate::feed::Feed;
@@ -353,6 +353,13 @@ impl State {
         let parts = self.is_auth_enabled().then(|| self.parts())?;
         let denial = authorize::authorize(&parts, user, auth_revision, command).err()?;
         Some(check_alarms(&parts, command).err().unwrap_or(denial.into()))
+    }
+    /// The user whose tokens end if this proposal is applied next.
+    pub(crate) fn user_revoked_by<'a>(&self, proposal: &'a Proposal) -> Option<&'a str> {
+        let command = proposal.command.as_ref()?;
+        let TokenChange::UserRevoked(user) = TokenChange::of(command)? else { return None };
+        let is_allowed = self.denial(&proposal.user, proposal.auth_revision, command).is_none();
+        (is_allowed && self.auth().rule_for(command).is_ok()).then_some(user)
     }
     /// Whether `permissions` allow reading all keys of all leases.
     pub fn may_read_leases(&self, permissions: &Permissions) -> bool {

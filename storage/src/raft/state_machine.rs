@@ -186,6 +186,7 @@ impl StateMachine {
         if let Some((proposal, result)) = self.evaluate(at, payload)? {
             if result.is_ok()
                 && let Some(change) = proposal.command.as_ref().and_then(TokenChange::of)
+                && !matches!(change, TokenChange::UserRevoked(_))
             {
                 self.sink.token_changed(at, change);
             }
@@ -232,6 +233,11 @@ impl StateMachine {
         let may_block = proposal.as_ref().is_some_and(|proposal| self.is_expensive(proposal));
         if may_block {
             self.report_earlier();
+        }
+        // A simple token counts at whatever auth revision is current. So it must be gone before
+        // the revision of a new password is visible, or a write in between would pass with it.
+        if let Some(user) = proposal.as_ref().and_then(|next| self.state.user_revoked_by(next)) {
+            self.sink.token_changed(at, TokenChange::UserRevoked(user));
         }
         let apply = || {
             match proposal.as_mut().map_or(Ok(None), |proposal| self.prepare(at, proposal)) {

@@ -125,6 +125,25 @@ async fn every_member_learns_of_tokens_and_the_state_keeps_none() {
     assert!(member.answers.tokens.lock().is_empty());
 }
 
+#[tokio::test]
+async fn tokens_end_before_the_change_is_visible_and_not_for_a_refused_one() {
+    let (directory, _) = directories();
+    let mut member = Member::open(directory.path());
+    enable_auth(&mut member).await;
+    let now = revision(&member);
+    let (state, (sender, visible)) = (member.opened.state.clone(), std::sync::mpsc::channel());
+    let observe = move || sender.send(state.auth_revision()).unwrap();
+    member.answers.on_token_change.get_or_init(|| Box::new(observe));
+
+    let delete = |name: &str| Kind::UserDelete(UserDelete { name: name.into() });
+    member.apply_as(("root", now), delete("root")).await.expect_err("auth needs root");
+    member.apply_as(("alice", now), delete("alice")).await.expect_err("only root may");
+    let password = UserChangePassword { name: "alice".into(), password_hash: bytes("other") };
+    member.apply_as(("root", now), Kind::UserChangePassword(password)).await.expect("root may");
+    member.apply_as(("root", now + 1), delete("alice")).await.expect("root may");
+    assert_eq!(Vec::from_iter(visible.try_iter()), [now, now + 1]);
+}
+
 /// The auth state as readers see it.
 fn seen(member: &Member) -> String {
     let auth = member.opened.state.auth();

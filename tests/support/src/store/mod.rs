@@ -21,8 +21,8 @@ use rusd_storage::raft::types::{Command, Entry, Membership, Payload, Vote, log_i
 use rusd_storage::raft::{OpenedStore, Options, ResultSink, open};
 use rusd_storage::{KeyValue, LogPosition, StorageError};
 use std::path::Path;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
 
 /// A format for each place that state frames can have: sled, or segments.
 pub const LAYOUTS: [StorageFormat; 2] = [StorageFormat::Compressed, StorageFormat::Segmented];
@@ -57,6 +57,8 @@ pub struct ResultCollector {
     /// Token changes by entry index: `alice=TOKEN`, `alice=` when her tokens are revoked, `=` when
     /// all are.
     pub tokens: Mutex<Vec<(u64, String)>>,
+    /// If set, it is called at each token change.
+    pub on_token_change: OnceLock<Box<dyn Fn() + Send + Sync>>,
     /// If set, collects deferred responses, each paired with its content as read immediately. They
     /// pin the history that they need.
     pub unread: Mutex<Option<Vec<(Response, Response)>>>,
@@ -83,6 +85,9 @@ impl ResultSink for ResultCollector {
             TokenChange::AllRevoked => "=".into(),
         };
         self.tokens.lock().push((position.index, text));
+        if let Some(observe) = self.on_token_change.get() {
+            observe();
+        }
     }
     fn advanced(&self, applied: LogPosition) {
         self.advanced.lock().push(applied);
