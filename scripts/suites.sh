@@ -210,7 +210,7 @@ run_model() {
     run_all "cargo_test --test model -- --nocapture" "cargo_test --lib repair::model -- --nocapture"
 }
 
-build_planted_bugs() { cargo_test --no-run; }
+build_planted_bugs() { cargo_test --no-run && scripts/planted-bugs.sh --build; }
 run_planted_bugs() { scripts/planted-bugs.sh; }
 
 build_outside_crate() { scripts/outside-crate.sh --build; }

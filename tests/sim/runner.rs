@@ -45,6 +45,8 @@ const RARE_PATHS: &[(&str, &str)] = &[
     ("majority accepted", "has accepted the majority's state"),
     ("damage during a change", "a member is damaged during a change"),
     ("scheduled backup restored", "a scheduled backup was restored"),
+    ("previous release as a member", "runs the previous release"),
+    ("TLS and users", "tokens: Some("),
     ("peer port reported", "peer_port_unreachable"),
     ("write during a fault", "progress during the fault"),
     ("membership change", "the change is complete"),

@@ -1,6 +1,7 @@
 //! A real child process that runs under the preloaded library.
 
 use crate::protocol::{CHANNEL_FD, Input, Machine, Message, NEVER, Nanos, Output, Turn};
+use std::ffi::OsStr;
 use std::io::{self, BufReader};
 use std::os::fd::AsRawFd;
 use std::os::unix::net::UnixStream;
@@ -57,6 +58,9 @@ impl Process {
             .iter()
             .map_while(|argument| argument.split_once('=').filter(|_| !argument.starts_with('-')));
         command.args(&arguments[variables.clone().count()..]).env_clear().envs(variables);
+        // These switch on the bugs of scripts/planted-bugs.sh.
+        let is_planted = |name: &OsStr| name.as_encoded_bytes().starts_with(b"PLANTED_");
+        command.envs(std::env::vars_os().filter(|(name, _)| is_planted(name)));
         command.current_dir(directory).stdin(Stdio::null());
         // jemalloc's own threads wait inside libc, where the scheduler can't see them.
         command.env("_RJEM_MALLOC_CONF", "background_thread:false");
