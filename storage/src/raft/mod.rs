@@ -47,7 +47,7 @@ pub trait ResultSink: Send + Sync + 'static {
     /// An accepted entry changed the set of valid tokens, identically on every member. Called right
     /// before `applied` for the same entry, so a member that has applied a token's entry knows the
     /// token. Entries reapplied after a restart are reported again. Of those inside a snapshot,
-    /// only the possible revocations are reported. A user's tokens are always revoked before the
+    /// only the possible revocations are reported. A user's tokens are also revoked before the
     /// new state becomes visible.
     fn token_changed(&self, _position: LogPosition, _change: TokenChange<'_>) {}
     /// A proposal was applied without a rejection. Called before `applied` for the same entry.

@@ -186,7 +186,6 @@ impl StateMachine {
         if let Some((proposal, result)) = self.evaluate(at, payload)? {
             if result.is_ok()
                 && let Some(change) = proposal.command.as_ref().and_then(TokenChange::of)
-                && !matches!(change, TokenChange::UserRevoked(_))
             {
                 self.sink.token_changed(at, change);
             }
@@ -236,6 +235,7 @@ impl StateMachine {
         }
         // A simple token counts at whatever auth revision is current. So it must be gone before
         // the revision of a new password is visible, or a write in between would pass with it.
+        // They are revoked afterwards too, because a canary may issue one meanwhile.
         if let Some(user) = proposal.as_ref().and_then(|next| self.state.user_revoked_by(next)) {
             self.sink.token_changed(at, TokenChange::UserRevoked(user));
         }

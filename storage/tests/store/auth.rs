@@ -111,9 +111,16 @@ async fn every_member_learns_of_tokens_and_the_state_keeps_none() {
         .await
         .expect_err("she is gone");
     member.apply_as(("root", now), Kind::AuthDisable(AuthDisable {})).await.expect("root may");
-    let token_changes =
-        [(0, "alice=one"), (2, "alice="), (3, "alice=two"), (4, "alice="), (6, "=")]
-            .map(|(after, token_changes)| (index + after, token_changes.to_string()));
+    let token_changes = [
+        (0, "alice=one"),
+        (2, "alice="),
+        (2, "alice="),
+        (3, "alice=two"),
+        (4, "alice="),
+        (4, "alice="),
+        (6, "="),
+    ]
+    .map(|(after, token_changes)| (index + after, token_changes.to_string()));
     assert_eq!(*member.answers.tokens.lock(), token_changes);
 
     // Log replay reports them again; recovery from frames doesn't.
@@ -126,7 +133,7 @@ async fn every_member_learns_of_tokens_and_the_state_keeps_none() {
 }
 
 #[tokio::test]
-async fn tokens_end_before_the_change_is_visible_and_not_for_a_refused_one() {
+async fn tokens_end_before_and_after_a_change_but_not_for_a_refused_one() {
     let (directory, _) = directories();
     let mut member = Member::open(directory.path());
     enable_auth(&mut member).await;
@@ -141,7 +148,7 @@ async fn tokens_end_before_the_change_is_visible_and_not_for_a_refused_one() {
     let password = UserChangePassword { name: "alice".into(), password_hash: bytes("other") };
     member.apply_as(("root", now), Kind::UserChangePassword(password)).await.expect("root may");
     member.apply_as(("root", now + 1), delete("alice")).await.expect("root may");
-    assert_eq!(Vec::from_iter(visible.try_iter()), [now, now + 1]);
+    assert_eq!(Vec::from_iter(visible.try_iter()), [now, now + 1, now + 1, now + 2]);
 }
 
 /// The auth state as readers see it.
