@@ -57,7 +57,7 @@ pub const FILE_DESCRIPTOR_SET: &[u8] = include_bytes!("generated/peer_descriptor
 
 /// The newest peer protocol version of this release. It also covers the commands in the log:
 /// `rusd_storage::command::since` lists what each version added.
-pub const PROTOCOL_VERSION: u32 = 6;
+pub const PROTOCOL_VERSION: u32 = 7;
 
 /// The oldest supported version. Members without a common version reject each other.
 pub const OLDEST_PROTOCOL_VERSION: u32 = 1;
@@ -81,7 +81,7 @@ const _: () = assert!(
         && rusd_storage::command::LEASE_GRANTS_SINCE <= PROTOCOL_VERSION
 );
 const _: () = assert!(rusd_storage::command::LIMITS_SINCE <= PROTOCOL_VERSION);
-const _: () = assert!(rusd_storage::command::RAISES_SINCE <= PROTOCOL_VERSION);
+const _: () = assert!(rusd_storage::command::RANGE_COMPACTIONS_SINCE <= PROTOCOL_VERSION);
 // An entry may carry a membership besides its proposal, and the message adds positions and votes.
 const _: () = assert!(rusd_storage::command::PROPOSAL_BYTES_MAX + (8 << 20) <= RECEIVE_LIMIT_BYTES);
 // A request grows a little when it becomes a proposal.

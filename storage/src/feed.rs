@@ -51,8 +51,8 @@ pub struct Feed {
     erased: i64,
     /// Whether the stored state has no feed, or deltas without a stamp.
     needs_image: bool,
-    /// During recovery: whether the previous delta was an image.
-    follows_image: bool,
+    /// During recovery: the index of the image that the previous delta belongs to, if any.
+    follows_image: Option<u64>,
 }
 
 impl Feed {
@@ -220,7 +220,7 @@ impl Feed {
             Some(delta::Delta::Image(image)) => {
                 *self = Self {
                     complete_after: index,
-                    follows_image: true,
+                    follows_image: Some(index),
                     erased: i64::MAX,
                     ..Self::default()
                 };
@@ -228,8 +228,12 @@ impl Feed {
                     self.load(feed);
                 }
             }
-            // The second half of a stored image.
-            Some(delta::Delta::Limits(_)) if follows_image && stored.revision == 0 => {}
+            // The rest of a stored image.
+            Some(delta::Delta::Limits(_) | delta::Delta::CompactedRange(_))
+                if follows_image == Some(index) && stored.revision == 0 =>
+            {
+                self.follows_image = follows_image
+            }
             _ if !stored.epochs.is_empty() => self.epochs.clone_from(&stored.epochs),
             _ if stored.revision == 0 => {
                 self.release(index);

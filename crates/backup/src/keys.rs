@@ -268,7 +268,7 @@ impl Pages {
                 KeysError::Future { requested, newest: store.revision() }
             }
             mvcc::ReadError::Rejected(_) => {
-                KeysError::Compacted { requested, oldest: store.compact_revision() }
+                KeysError::Compacted { requested, oldest: store.compact_revision_of(b"\0", b"\0") }
             }
             mvcc::ReadError::Storage(error) => error.into(),
         })?;

@@ -77,6 +77,8 @@ pub mod method {
     pub const CLIENTS: Method = retryable("/rusd.inspect.Inspect/Clients");
     pub const ACCEPT_MAJORITY: Method = non_retryable("/rusd.repair.Repair/AcceptMajority");
     pub const RAISE_REVISION: Method = retryable("/rusd.revisions.Revisions/Raise");
+    pub const IDENTIFY: Method = retryable("/rusd.revisions.History/Identify");
+    pub const COMPACT_RANGE: Method = retryable("/rusd.revisions.History/CompactRange");
     pub const LIMITS_SET: Method = retryable("/rusd.limits.Limits/Set");
     pub const LIMITS_REMOVE: Method = non_retryable("/rusd.limits.Limits/Remove");
     pub const LIMITS_LIST: Method = retryable("/rusd.limits.Limits/List");

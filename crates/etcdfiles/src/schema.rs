@@ -38,6 +38,8 @@ pub const SCHEDULED_COMPACT_REVISION: &[u8] = b"scheduledCompactRev";
 /// In [`META`]: the [`Revision`] of the last finished compaction. etcd resumes a later scheduled
 /// one.
 pub const FINISHED_COMPACT_REVISION: &[u8] = b"finishedCompactRev";
+/// In [`META`]: rusd's compacted key ranges. etcd ignores this key.
+pub const COMPACTED_RANGES: &[u8] = b"compactedRangesOfRusd";
 /// In [`META`]: the storage version, such as `3.7.0`. Missing before 3.6.
 pub const STORAGE_VERSION: &[u8] = b"storageVersion";
 /// In [`AUTH`]: one byte, 1 if auth is on.

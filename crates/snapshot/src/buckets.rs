@@ -100,6 +100,10 @@ pub fn storage_version(image: &Image) -> String {
 
 fn meta<E>(state: StateSummary<'_>, put: Put<'_, E>) -> Result<(), E> {
     let StateSummary { image, applied, finished_compaction } = state;
+    if !image.compacted_ranges.is_empty() {
+        let only = Image { compacted_ranges: image.compacted_ranges.clone(), ..Image::default() };
+        put(schema::COMPACTED_RANGES, &only.encode_to_vec())?;
+    }
     put(schema::CONF_STATE, conf_state(image).as_bytes())?;
     // etcd counts entries from 1.
     put(schema::CONSISTENT_INDEX, &(applied.index + 1).to_be_bytes())?;

@@ -112,7 +112,10 @@ pub fn read(database: &Database) -> Result<Contents, ContentsError> {
         });
         Ok(number.transpose()?.unwrap_or(0))
     };
+    let ranges = Image::decode(meta(schema::COMPACTED_RANGES)?.unwrap_or_default());
+    let ranges = ranges.map_err(|_| damaged(schema::META, "invalid compacted ranges"))?;
     let image = Image {
+        compacted_ranges: ranges.compacted_ranges,
         members: members(database)?,
         removed_members: removed_members(database)?,
         cluster_version,

@@ -74,8 +74,9 @@ fn validation_state(image: &Image) -> Vec<u8> {
         image.leases.iter().map(|lease| Lease { remaining_ttl_secs: 0, ..*lease }).collect();
     let (alarms, auth, compact_revision) =
         (image.alarms.clone(), image.auth.clone(), image.compact_revision.max(0));
-    let limits = image.limits.clone();
-    Image { leases, alarms, auth, compact_revision, limits, ..Image::default() }.encode_to_vec()
+    let (limits, compacted_ranges) = (image.limits.clone(), image.compacted_ranges.clone());
+    Image { leases, alarms, auth, compact_revision, limits, compacted_ranges, ..Image::default() }
+        .encode_to_vec()
 }
 
 #[cfg(test)]

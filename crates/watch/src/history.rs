@@ -1,5 +1,6 @@
 //! The watch dispatcher's view of MVCC history. It is a trait so that tests can fake it.
 
+use crate::range::{KeyRange, RangeEnd};
 use bytes::Bytes;
 use rusd_storage::apply::State;
 use rusd_storage::mvcc::{ReadError, Store};
@@ -15,6 +16,10 @@ pub trait History: Send + Sync + 'static {
     fn revision(&self) -> i64;
     /// The logical compact revision, -1 at first.
     fn compact_revision(&self) -> i64;
+    /// The same for a key range, which may be compacted further than the whole store.
+    fn compact_revision_of(&self, _keys: &KeyRange) -> i64 {
+        self.compact_revision()
+    }
     /// The revision that lies `count` revisions before the published one, without counting those
     /// that a raise has skipped.
     fn revision_before(&self, count: i64) -> Result<i64, ReadError> {
@@ -61,6 +66,14 @@ impl History for StateHistory {
     }
     fn compact_revision(&self) -> i64 {
         self.0.store().compact_revision()
+    }
+    fn compact_revision_of(&self, keys: &KeyRange) -> i64 {
+        let (key, range_end): (&[u8], &[u8]) = match keys {
+            KeyRange::Point(key) => (key, b""),
+            KeyRange::Span(key, RangeEnd::Open) => (key, b"\0"),
+            KeyRange::Span(key, RangeEnd::Before(end)) => (key, end),
+        };
+        self.0.store().compact_revision_of(key, range_end)
     }
     fn revision_before(&self, count: i64) -> Result<i64, ReadError> {
         self.retry_if_replaced(|store| Ok(store.revision_before(count)?))

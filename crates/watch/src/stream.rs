@@ -71,6 +71,8 @@ struct WatchEntry {
     idle: bool,
     /// The revision after which its client would resume.
     seen: i64,
+    /// Whether it began in the future, and has had no event yet.
+    is_early: bool,
 }
 
 /// A client's stream. Dropping it cancels all its watches.
@@ -178,7 +180,8 @@ impl WatchStream {
         let (watcher, revision) =
             self.hub.add(NewWatcher { may_lag, build, start_revision: requested_start });
         let seen = watcher.start - 1;
-        self.watches.insert(id, WatchEntry { watcher, idle: true, seen });
+        self.watches
+            .insert(id, WatchEntry { watcher, idle: true, seen, is_early: seen > revision });
         if progress_notify {
             self.notified += 1;
             let now = Instant::now();
@@ -383,8 +386,20 @@ impl WatchStream {
 
     fn unpack_delivery(&mut self, delivery: Delivery, revision: i64) {
         let Delivery { watcher, events } = delivery;
+        // Its start may be a revision of another cluster, whose keys have been copied here since.
+        if self.current(&watcher).is_some_and(|entry| entry.is_early) {
+            let history = self.hub.history();
+            let compact_revision = history.compact_revision_of(&watcher.range);
+            if watcher.state() == SyncState::Gone {
+                return;
+            }
+            if compact_revision > watcher.start.max(history.compact_revision()) {
+                self.hub.cancel(&watcher);
+                return self.unpack(QueueItem::Compacted { watcher, compact_revision });
+            }
+        }
         let Some(entry) = self.current(&watcher) else { return };
-        entry.idle = false;
+        (entry.idle, entry.is_early) = (false, false);
         let last = events.last().map_or(0, |event| event.revision());
         // Its client would resume after `seen`, and never get an earlier event.
         let first = events.first().map_or(0, |event| event.revision());

@@ -88,6 +88,7 @@ pub(super) fn authorize(
         | Command::RoleAddPermission(_)
         | Command::RoleRevokePermission(_)
         | Command::RaiseRevision(_)
+        | Command::CompactRange(_)
         | Command::ChangeLimits(_) => auth.must_be_root(user),
         Command::Authenticate(_)
         | Command::Compact(_)

@@ -2,7 +2,7 @@
 
 use super::{StateParts, empty, size};
 use crate::command::state::delta;
-use crate::command::{ApplyResult, DeleteRange, Later, Put, Response};
+use crate::command::{ApplyResult, CompactRange, DeleteRange, Later, Put, Response};
 use crate::error::{Rejection, StorageError};
 use crate::mvcc::{DeletedKeys, MaybeDeferred, PinnedRange, ReplacedKv, WriteTxn};
 use crate::types::RangeResult;
@@ -106,6 +106,20 @@ pub fn raise_revision(parts: &StateParts, revision: i64) -> ApplyResult {
         return Err(Rejection::NoRevisionLeft);
     }
     parts.store.raise(revision);
+    Ok(empty(parts))
+}
+
+/// Hides the history of a key range. Repeating it is no error.
+pub fn compact_range(parts: &StateParts, range: &CompactRange) -> ApplyResult {
+    if range.revision > parts.store.revision() {
+        return Err(Rejection::FutureRevision);
+    }
+    if range.revision > parts.store.compact_revision() {
+        // The command's keys would keep its whole batch of log entries in memory.
+        let (key, range_end) = (range.key.to_vec().into(), range.range_end.to_vec().into());
+        parts.store.compact_range(CompactRange { key, range_end, revision: range.revision });
+        parts.delta(delta::Delta::CompactedRange(range.clone()));
+    }
     Ok(empty(parts))
 }
 

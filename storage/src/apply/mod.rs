@@ -103,6 +103,7 @@ impl StateParts {
             incarnation: cluster.incarnation(),
             oldest_reader: cluster.oldest_reader(),
             limits: self.limits.view().all(),
+            compacted_ranges: self.store.compacted_ranges(),
             feed: self.feed().map(|feed| feed.image()),
         }
     }
@@ -536,6 +537,7 @@ fn command(
         Command::Txn(txn) => txn::txn(parts, position, txn),
         Command::DeltaTxn(_) => Err(StorageError::Assertion("a delta was not expanded".into())),
         Command::Compact(compact) => Ok(kv::compact(parts, compact.revision)),
+        Command::CompactRange(range) => Ok(kv::compact_range(parts, range)),
         Command::RaiseRevision(raise) => Ok(kv::raise_revision(parts, raise.revision)),
         Command::LeaseGrant(grant) => Ok(lease::grant(parts, position, grant)),
         Command::LeaseRevoke(revoke) => lease::revoke(parts, revoke.id),
@@ -588,6 +590,7 @@ fn check_alarms(parts: &StateParts, command: &Command) -> Result<(), Rejection> 
                 | Command::Txn(_)
                 | Command::Compact(_)
                 | Command::RaiseRevision(_)
+                | Command::CompactRange(_)
                 | Command::LeaseRevoke(_)
                 | Command::LeaseExpire(_)
         );

@@ -42,7 +42,7 @@ pub fn read_txn(
         let revision = store.revision();
         match read_at(store, txn, revision, tally) {
             Err(ReadError::Rejected(Rejection::Compacted))
-                if store.compact_revision() > revision =>
+                if store.compact_revision_of(b"\0", b"\0") > revision =>
             {
                 continue;
             }

@@ -4,12 +4,13 @@ use super::StateParts;
 use crate::alarm::Alarms;
 use crate::auth::{Auth, AuthView};
 use crate::cluster::{Cluster, Origin};
+use crate::command::RANGE_COMPACTIONS_SINCE;
 use crate::command::state::{self, Delta, delta};
 use crate::error::StorageError;
 use crate::feed::Feed;
 use crate::lessor::Lessor;
 use crate::limits::{Limits, LimitsView};
-use crate::mvcc::StoreBuilder;
+use crate::mvcc::{CompactedRanges, StoreBuilder};
 use crate::statelog::{Digest, StateLog};
 use crate::types::{LogPosition, REVISION_MAX, Record};
 use bytes::Bytes;
@@ -49,6 +50,7 @@ struct NonKeyState {
     limits: LimitsView,
     membership: state::StoredMembership,
     compact_revision: Option<i64>,
+    compacted_ranges: CompactedRanges,
 }
 
 impl StateRecovery {
@@ -117,6 +119,7 @@ impl StateRecovery {
         let store =
             Arc::new(builder.finish(Arc::clone(&log), feed.prunable(compacted, held_after)));
         store.resume_compaction(compacted);
+        non_key.compacted_ranges.0.into_iter().for_each(|range| store.compact_range(range));
         if store.revision() > REVISION_MAX {
             return Err(revision_overflow(store.revision()));
         }
@@ -171,6 +174,7 @@ pub fn replay(
         auth: state.auth.image(),
         downgrade: state.cluster.downgrade().map(Into::into),
         limits: state.limits.all(),
+        compacted_ranges: state.compacted_ranges.0,
         ..state::Image::default()
     })
 }
@@ -203,7 +207,17 @@ impl NonKeyState {
             Some(delta::Delta::AlarmOff(alarm)) => {
                 self.alarms.disarm(alarm.member_id, alarm.r#type);
             }
-            Some(delta::Delta::CompactRevision(revision)) => self.compact_revision = Some(revision),
+            Some(delta::Delta::CompactRevision(revision)) => {
+                self.compact_revision = Some(revision);
+                self.compacted_ranges.forget_up_to(revision);
+            }
+            // A restore that bumps the revision has compacted more than its snapshot's ranges.
+            Some(delta::Delta::CompactedRange(range))
+                if Some(range.revision) <= self.compact_revision => {}
+            Some(delta::Delta::CompactedRange(range)) => {
+                self.compacted_ranges.add(range);
+                self.cluster.raise_oldest_reader(RANGE_COMPACTIONS_SINCE);
+            }
             Some(delta::Delta::Auth(change)) if change.change.is_some() => self.auth.apply(change),
             Some(delta::Delta::Limits(change)) if change.is_known() => self.limits.apply(&change),
             // Skipping a newer version's delta would make the state diverge.

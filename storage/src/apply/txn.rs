@@ -131,7 +131,9 @@ fn check_range(parts: &StateParts, range: &Range) -> Result<(), Rejection> {
     if range.revision > parts.store.revision() {
         return Err(Rejection::FutureRevision);
     }
-    if range.revision != 0 && range.revision < parts.store.compact_revision() {
+    if range.revision != 0
+        && range.revision < parts.store.compact_revision_of(&range.key, &range.range_end)
+    {
         return Err(Rejection::Compacted);
     }
     Ok(())

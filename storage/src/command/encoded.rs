@@ -161,6 +161,7 @@ fn check(proposal: &Proposal, carries: EntryPayloadKind) -> Result<(), InvalidPr
             | Command::RoleRevokePermission(_)
             | Command::RoleAddPermission(_)
             | Command::RaiseRevision(_)
+            | Command::CompactRange(_)
             | Command::ChangeLimits(_),
         ) => Ok(()),
     }

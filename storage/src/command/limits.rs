@@ -24,13 +24,16 @@ impl Delta {
 impl Image {
     /// Converts the image to its stored form.
     ///
-    /// Limits follow the image as a separate delta. An older release would ignore an unknown field
-    /// and accept writes that other members reject; an unknown delta stops it instead.
+    /// Limits and compacted ranges follow the image as separate deltas. An older release would
+    /// ignore an unknown field, and accept writes that other members reject. An unknown delta
+    /// stops it instead.
     pub(crate) fn stored(mut self) -> impl Iterator<Item = Delta> {
         let limits = std::mem::take(&mut self.limits);
         let limits = (!limits.is_empty())
             .then(|| delta::Delta::Limits(ChangeLimits { set: limits, removed: Vec::new() }));
-        std::iter::once(delta::Delta::Image(self)).chain(limits).map(Delta::of)
+        let ranges = std::mem::take(&mut self.compacted_ranges);
+        let ranges = ranges.into_iter().map(delta::Delta::CompactedRange);
+        std::iter::once(delta::Delta::Image(self)).chain(limits).chain(ranges).map(Delta::of)
     }
 }
 

@@ -32,7 +32,7 @@ pub use peek::is_delta_txn;
 pub use redacted::Hidden;
 pub use since::{
     DELTAS_SINCE, DOWNGRADES_SINCE, FIRST_PROTOCOL, GRANTS_SINCE, LEASE_GRANTS_SINCE, LIMITS_SINCE,
-    OVERDRAFTS_SINCE, RAISES_SINCE, since,
+    OVERDRAFTS_SINCE, RAISES_SINCE, RANGE_COMPACTIONS_SINCE, since,
 };
 pub use tokens::TokenChange;
 

@@ -33,6 +33,8 @@ pub const DELTAS_SINCE: u32 = 5;
 pub const OVERDRAFTS_SINCE: u32 = 6;
 /// The version that introduced [`super::RaiseRevision`].
 pub const RAISES_SINCE: u32 = 6;
+/// The version that introduced [`super::CompactRange`].
+pub const RANGE_COMPACTIONS_SINCE: u32 = 7;
 
 /// The oldest peer protocol whose members can read a command.
 pub fn since(command: &Command) -> u32 {
@@ -45,6 +47,7 @@ pub fn since(command: &Command) -> u32 {
             change.set.iter().chain(&change.removed).map(limit_since).fold(LIMITS_SINCE, u32::max)
         }
         Command::RaiseRevision(_) => RAISES_SINCE,
+        Command::CompactRange(_) => RANGE_COMPACTIONS_SINCE,
         Command::Txn(txn) => txn_since(txn),
         Command::DeltaTxn(delta) => delta.txn.iter().map(txn_since).fold(DELTAS_SINCE, u32::max),
         Command::Alarm(alarm) => alarm_since(alarm),

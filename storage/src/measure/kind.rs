@@ -62,7 +62,10 @@ impl CommandKind {
                 Self::AuthRoleGrantPermission
             }
             Command::RoleRevokePermission(_) => Self::AuthRoleRevokePermission,
-            Command::ChangeMember(_) | Command::ChangeLimits(_) | Command::RaiseRevision(_) => {
+            Command::ChangeMember(_)
+            | Command::ChangeLimits(_)
+            | Command::RaiseRevision(_)
+            | Command::CompactRange(_) => {
                 return None;
             }
         })

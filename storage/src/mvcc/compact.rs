@@ -130,6 +130,7 @@ impl Store {
         let mut work = self.work.lock();
         let _pins = self.pins.lock();
         self.compacted.store(revision, Ordering::Release);
+        self.compacted_ranges.write().forget_up_to(revision);
         work.queue.push_back(PendingCompaction { revision, before: Some(before) });
         work.added.notify_one();
         Ok(())

@@ -19,6 +19,7 @@ mod browse;
 mod builder;
 mod check;
 mod compact;
+mod compacted_ranges;
 mod compaction_hash;
 mod count_deltas;
 mod crc;
@@ -58,6 +59,8 @@ mod value_cache;
 pub use builder::StoreBuilder;
 pub use check::CheckProgress;
 pub use compact::Pin;
+pub use compacted_ranges::COMPACTED_RANGES_MAX;
+pub(crate) use compacted_ranges::CompactedRanges;
 pub(crate) use crc_segments::digest;
 pub use listing::{KvShape, RangeListing};
 pub use partitions::{KeyPartition, prefix_end};
@@ -109,6 +112,7 @@ pub struct Store {
     /// a pin reads it.
     pins: Arc<Mutex<Pins>>,
     compacted: AtomicI64,
+    compacted_ranges: RwLock<CompactedRanges>,
     retained: WatchRetention,
     work: Mutex<CompactionWork>,
     hashes: Mutex<VecDeque<HashState>>,
@@ -135,6 +139,7 @@ impl Store {
             revision: AtomicI64::new(revision),
             pins: Arc::default(),
             compacted: AtomicI64::new(compact_revision),
+            compacted_ranges: RwLock::default(),
             retained: WatchRetention::new(compact_revision),
             work: Mutex::new(CompactionWork::new(compact_revision, live)),
             hashes: Mutex::default(),

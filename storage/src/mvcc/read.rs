@@ -96,7 +96,9 @@ impl Store {
         let at = match range.revision {
             ..=0 => now.unwrap_or(Revision::new(revision, i64::MAX)),
             requested if requested > pin.revision() => return Err(Rejection::FutureRevision),
-            requested if requested < pin.compact_revision() => return Err(Rejection::Compacted),
+            requested if requested < self.compact_revision_of(&range.key, &range.range_end) => {
+                return Err(Rejection::Compacted);
+            }
             requested => Revision::new(requested, i64::MAX),
         };
         let count = self.index.read().count(&range.key, &range.range_end, counted_at(at));

@@ -197,6 +197,11 @@ pub fn of(script_command: &Told, words: &mut Args<'_>, name: &str) -> Option<Kin
         "del" => Kind::DeleteRange(delete(words)),
         "txn" => Kind::Txn(txn(&script_command.below)),
         "compact" => Kind::Compact(Compact { revision: words.number() }),
+        "compact-range" => Kind::CompactRange(CompactRange {
+            key: words.bytes(),
+            range_end: words.bytes(),
+            revision: words.number(),
+        }),
         "raise" => Kind::RaiseRevision(RaiseRevision { revision: words.number() }),
         "grant" => Kind::LeaseGrant(LeaseGrant { id: words.number(), ttl_secs: words.number() }),
         "revoke" => Kind::LeaseRevoke(LeaseRevoke { id: words.number() }),

@@ -83,6 +83,8 @@ fn rusd_rows() -> Vec<Row> {
         ("rusd.inspect.Inspect/Search", Readers, search.encode_to_vec()),
         ("rusd.repair.Repair/AcceptMajority", Root, Vec::new()),
         ("rusd.revisions.Revisions/Raise", Root, Vec::new()),
+        ("rusd.revisions.History/Identify", Users, Vec::new()),
+        ("rusd.revisions.History/CompactRange", Root, Vec::new()),
         ("rusd.limits.Limits/Set", Root, Vec::new()),
         ("rusd.limits.Limits/Remove", Root, Vec::new()),
         ("rusd.limits.Limits/List", Root, Vec::new()),

@@ -100,6 +100,7 @@ impl StateDigest {
             ("leases", ours.leases == theirs.leases),
             ("users and roles", ours.auth == theirs.auth),
             ("limits", ours.limits == theirs.limits),
+            ("compacted ranges", ours.compacted_ranges == theirs.compacted_ranges),
             ("compact revision", ours.compact_revision == theirs.compact_revision),
         ];
         parts.into_iter().find(|(_, is_equal)| !is_equal).map_or(Ok(()), |(what, _)| {

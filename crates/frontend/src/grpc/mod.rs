@@ -14,6 +14,7 @@ mod direct;
 mod election;
 mod header;
 pub mod health;
+mod history;
 mod inspect;
 mod keep_alive;
 mod kv;

@@ -7,6 +7,9 @@ use rusd_storage::command::{RaiseRevision, proposal::Command};
 use rusd_storage::mvcc::RAISED_REVISION_MAX;
 use tonic::{Request, Response, Status};
 
+/// It leaves room for restores, which bump the revision. Logs may hold higher raises.
+const REQUESTED_REVISION_MAX: i64 = RAISED_REVISION_MAX / 2;
+
 #[tonic::async_trait]
 impl Revisions for Api {
     async fn raise(
@@ -15,9 +18,9 @@ impl Revisions for Api {
     ) -> Result<Response<RaiseResponse>, Status> {
         let (credentials, RaiseRequest { revision }) = unpack(request);
         self.access.require_root(&credentials).await?;
-        if !(0..=RAISED_REVISION_MAX).contains(&revision) {
+        if !(0..=REQUESTED_REVISION_MAX).contains(&revision) {
             return Err(Status::invalid_argument(format!(
-                "the revision must be between 0 and {RAISED_REVISION_MAX}"
+                "the revision must be between 0 and {REQUESTED_REVISION_MAX}"
             )));
         }
         let command = Command::RaiseRevision(RaiseRevision { revision });

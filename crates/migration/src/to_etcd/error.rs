@@ -25,6 +25,12 @@ pub enum Obstacle {
     )]
     Limits,
     #[error(
+        "keys were copied here from another cluster, and etcd would serve that cluster's revisions \
+         with wrong contents. Run `etcdctl compact {0}`. With --force, run it on etcd before its \
+         clients return"
+    )]
+    CompactedRanges(i64),
+    #[error(
         "member {0:x} is a pending voter: it was added, but has not caught up. Start it, or run \
          `etcdctl member remove {0:x}`; --force makes it a learner"
     )]
@@ -60,7 +66,10 @@ pub enum Obstacle {
 
 impl Obstacle {
     pub(super) fn can_be_forced(&self) -> bool {
-        matches!(self, Self::Limits | Self::PendingVoter(_) | Self::Corrupt)
+        matches!(
+            self,
+            Self::Limits | Self::CompactedRanges(_) | Self::PendingVoter(_) | Self::Corrupt
+        )
     }
 }
 

@@ -336,11 +336,17 @@ impl ToEtcd<'_> {
     /// Judges the state after the tail: what an operator has just cleared may be only there.
     fn assess(source: &Source, tail: &log::Tail) -> Assessment {
         let state = &source.store.state;
-        let Image { members, limits, .. } = source.store.state_machine.pinned_state().image;
+        let Image { members, limits, compacted_ranges, .. } =
+            source.store.state_machine.pinned_state().image;
         let pending = members.iter().filter(|member| member.pending_voter);
         let obstacles = [
             tail.obstacle.clone(),
             (!limits.is_empty()).then_some(Obstacle::Limits),
+            compacted_ranges
+                .iter()
+                .map(|range| range.revision)
+                .max()
+                .map(Obstacle::CompactedRanges),
             state.has_alarm(AlarmType::Corrupt).then_some(Obstacle::Corrupt),
         ];
         let pending = pending.map(|member| Obstacle::PendingVoter(member.id));

@@ -107,6 +107,7 @@ pub fn encode(
             };
             field(1204, &request)
         }
+        Command::CompactRange(_) => return Err(Inexpressible("compaction of a range")),
         Command::RaiseRevision(_) => return Err(Inexpressible("raise of the revision")),
         Command::ChangeMember(_) => return Err(MEMBERSHIP_CHANGE),
         // The conversion sets the version, and etcd publishes its member at each start. Tokens,

@@ -61,6 +61,10 @@ pub(super) fn describe(command: &Command) -> Option<(&'static str, String)> {
             let removed = change.removed.iter().map(|it| format!("remove {}", name(it)));
             ("changed limits", set.chain(removed).collect::<Vec<_>>().join(", "))
         }
+        Command::CompactRange(keys) => (
+            "compacted a range",
+            format!("{}, at {}", range(&keys.key, &keys.range_end), keys.revision),
+        ),
         Command::RaiseRevision(raise) => ("raised the revision", format!("to {}", raise.revision)),
         Command::ChangeMember(change) => {
             let subject = match change.change.as_ref()? {

@@ -146,7 +146,6 @@ impl Hub {
 
     /// Cancels watchers below `oldest` as compacted. The others stay unsynced.
     pub(super) fn cancel_compacted(&self, oldest: i64, watchers: Vec<(i64, Arc<Watcher>)>) {
-        let compact_revision = self.history.compact_revision();
         let mut shared = self.shared.lock();
         for (cursor, watcher) in watchers {
             if watcher.state() == SyncState::Gone {
@@ -156,6 +155,7 @@ impl Hub {
                 shared.set_unsynced(&watcher, cursor);
                 continue;
             }
+            let compact_revision = self.history.compact_revision_of(&watcher.range);
             match watcher
                 .stream_queue
                 .offer(QueueItem::Compacted { watcher: watcher.clone(), compact_revision })

@@ -17,12 +17,12 @@ impl Hub {
                 continue;
             }
             barrier().await;
-            let compacted = self.history.compact_revision();
-            let (too_old, valid): (Vec<_>, Vec<_>) =
-                held.into_iter().partition(|watcher| watcher.start < compacted);
+            let (too_old, valid): (Vec<_>, Vec<_>) = held.into_iter().partition(|watcher| {
+                watcher.start < self.history.compact_revision_of(&watcher.range)
+            });
             if !too_old.is_empty() {
                 let too_old = too_old.into_iter().map(|watcher| (watcher.start, watcher));
-                self.cancel_compacted(compacted, too_old.collect());
+                self.cancel_compacted(i64::MAX, too_old.collect());
             }
             let mut shared = self.shared.lock();
             for watcher in valid.iter().filter(|watcher| watcher.state() != SyncState::Gone) {

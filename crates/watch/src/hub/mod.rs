@@ -334,7 +334,13 @@ impl Hub {
         let published = self.history.revision();
         let start = if new.start_revision == 0 { published + 1 } else { new.start_revision };
         shared.serial += 1;
-        let watcher = Arc::new(Watcher { compacted, ..(new.build)(shared.serial, start) });
+        let watcher = (new.build)(shared.serial, start);
+        let compacted = if start > published {
+            compacted
+        } else {
+            self.history.compact_revision_of(&watcher.range)
+        };
+        let watcher = Arc::new(Watcher { compacted, ..watcher });
         // `Gone` is not counted, so the first real state below counts the watcher.
         *watcher.state.lock() = SyncState::Gone;
         if new.may_lag

@@ -22,7 +22,7 @@ pub struct Proposal {
     pub term: u64,
     #[prost(
         oneof = "proposal::Command",
-        tags = "10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 30, 31, 32, 33, 34, 35, 36, 37, 38, 39, 40, 41, 43, 44, 45, 46, 47"
+        tags = "10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 30, 31, 32, 33, 34, 35, 36, 37, 38, 39, 40, 41, 43, 44, 45, 46, 47, 48"
     )]
     pub command: ::core::option::Option<proposal::Command>,
 }
@@ -90,6 +90,8 @@ pub mod proposal {
         DeltaTxn(super::DeltaTxn),
         #[prost(message, tag = "47")]
         RaiseRevision(super::RaiseRevision),
+        #[prost(message, tag = "48")]
+        CompactRange(super::CompactRange),
     }
 }
 /// `range_end` always has etcd's meaning: empty for the single key, and a single zero byte for all
@@ -286,6 +288,16 @@ pub struct Compact {
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RaiseRevision {
     #[prost(int64, tag = "1")]
+    pub revision: i64,
+}
+/// Hides the history of these keys before this revision: storage/src/mvcc/compacted_ranges.rs.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct CompactRange {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub key: ::prost::bytes::Bytes,
+    #[prost(bytes = "bytes", tag = "2")]
+    pub range_end: ::prost::bytes::Bytes,
+    #[prost(int64, tag = "3")]
     pub revision: i64,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]

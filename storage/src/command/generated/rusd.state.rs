@@ -123,7 +123,7 @@ pub struct Delta {
     pub epochs: ::prost::alloc::vec::Vec<Epoch>,
     #[prost(
         oneof = "delta::Delta",
-        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 17, 18, 19, 20"
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 17, 18, 19, 20, 23"
     )]
     pub delta: ::core::option::Option<delta::Delta>,
 }
@@ -164,6 +164,8 @@ pub mod delta {
         OldestReader(u32),
         #[prost(message, tag = "20")]
         Limits(crate::command::ChangeLimits),
+        #[prost(message, tag = "23")]
+        CompactedRange(crate::command::CompactRange),
     }
 }
 /// A Raft term: its first entry, and the random number of its first proposal, or 0.
@@ -261,4 +263,7 @@ pub struct Image {
     /// Set only for continuous backup. It is not replicated state, and differs between members.
     #[prost(message, optional, tag = "18")]
     pub feed: ::core::option::Option<Feed>,
+    /// On disk they follow the image as deltas, as the limits do.
+    #[prost(message, repeated, tag = "19")]
+    pub compacted_ranges: ::prost::alloc::vec::Vec<crate::command::CompactRange>,
 }

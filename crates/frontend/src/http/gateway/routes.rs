@@ -101,6 +101,10 @@ const PATHS: &[(&str, &[(&str, &str)])] = &[
     ("rusd.repair.Repair", &[("AcceptMajority", "rusd/repair/accept-majority")]),
     ("rusd.revisions.Revisions", &[("Raise", "rusd/revisions/raise")]),
     (
+        "rusd.revisions.History",
+        &[("Identify", "rusd/history/identify"), ("CompactRange", "rusd/history/compactrange")],
+    ),
+    (
         "rusd.limits.Limits",
         &[
             ("Set", "rusd/limits/set"),
