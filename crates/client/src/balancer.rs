@@ -11,7 +11,7 @@ use rusd_transport::Stream;
 use std::error::Error;
 use std::io;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
 use tonic::transport::Channel;
@@ -40,6 +40,8 @@ pub struct Balancer {
     when_down: WhenDown,
     current: tokio::sync::Mutex<Option<Arc<Connection>>>,
     last_error: Mutex<Option<ConnectError>>,
+    /// The bytes that all its connections have read.
+    pub received: Arc<AtomicU64>,
 }
 
 /// A connection that was ready.
@@ -66,6 +68,7 @@ impl Balancer {
             when_down,
             current: tokio::sync::Mutex::default(),
             last_error: Mutex::default(),
+            received: Arc::default(),
         }
     }
 
@@ -110,8 +113,11 @@ impl Balancer {
         }
         let mut backoff = BACKOFF_RANGE.0;
         loop {
-            let connecting =
-                self.connector.connect_with(&self.endpoints[endpoint], self.uses_tls());
+            let connecting = self.connector.connect_with(
+                &self.endpoints[endpoint],
+                self.uses_tls(),
+                self.received.clone(),
+            );
             let error = match timeout(CONNECT_TIMEOUT, connecting).await {
                 Ok(Ok(channel)) => {
                     return Ok(Connection { channel, endpoint, is_abandoned: false.into() });

@@ -137,6 +137,11 @@ impl ClientInner {
         self.balancer.fail_over();
     }
 
+    /// The bytes that have arrived so far. They tell a slow link from a silent one.
+    pub fn received_bytes(&self) -> u64 {
+        self.balancer.received.load(std::sync::atomic::Ordering::Relaxed)
+    }
+
     /// Connects to the first endpoint for HTTP/1.
     pub async fn dial_http(&self) -> io::Result<rusd_transport::Stream> {
         self.dial_http_at(&self.endpoints()[0]).await
@@ -361,7 +366,7 @@ impl ClientInner {
     }
 
     /// The error of an RPC that got no connection, or no response in time.
-    pub(crate) fn timed_out(&self) -> RpcError {
+    pub fn timed_out(&self) -> RpcError {
         let connect_error = self.balancer.last_error().map(Box::new);
         let text = match &connect_error {
             Some(error) => format!("latest balancer error: {error}"),

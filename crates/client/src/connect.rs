@@ -7,6 +7,8 @@ use hyper_util::rt::TokioIo;
 use rusd_transport::limits::{MAX_ERROR_RESETS, MAX_RESPONSE_HEADER_BYTES};
 use rusd_transport::{DialError, Dialer, Stream};
 use std::io;
+use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 use tonic::transport::{Channel, Endpoint};
 use tower::service_fn;
@@ -93,13 +95,14 @@ impl EndpointConnector {
         &'a self,
         endpoint: &'a str,
     ) -> BoxFuture<'a, Result<Channel, ConnectError>> {
-        Box::pin(self.connect_with(endpoint, self.uses_tls(endpoint)))
+        Box::pin(self.connect_with(endpoint, self.uses_tls(endpoint), Arc::default()))
     }
 
     pub(super) async fn connect_with(
         &self,
         endpoint: &str,
         with_tls: bool,
+        received: Arc<AtomicU64>,
     ) -> Result<Channel, ConnectError> {
         let address = Address::of(endpoint);
         let authority = match &address {
@@ -125,7 +128,7 @@ impl EndpointConnector {
         }
         let stream = self.dialer.clone().for_clients().dial(&[address.url(with_tls)]).await;
         let stream = stream.map_err(|error| failed_step(&error, authority, with_tls))?;
-        let (stream, greeting) = preface::expect(stream);
+        let (stream, greeting) = preface::expect(stream, received);
         let mut once = Some(TokioIo::new(stream));
         let connector = service_fn(move |_: http::Uri| {
             let closed = || io::Error::new(io::ErrorKind::NotConnected, "the connection is closed");

@@ -5,6 +5,8 @@
 use rusd_transport::Stream;
 use std::io;
 use std::pin::Pin;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::task::{Context, Poll, ready};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::sync::oneshot;
@@ -19,15 +21,20 @@ type Greeting = Result<(), String>;
 /// A stream that signals when the preface has arrived.
 pub struct PrefaceWatch {
     stream: Stream,
+    /// Counts all bytes that are read.
+    received: Arc<AtomicU64>,
     /// Bytes read so far, until the report.
     seen: usize,
     report: Option<oneshot::Sender<Greeting>>,
 }
 
 /// Wraps a new connection. The receiver gets its result once the wrapper is read from.
-pub fn expect(stream: Stream) -> (PrefaceWatch, oneshot::Receiver<Greeting>) {
+pub fn expect(
+    stream: Stream,
+    received: Arc<AtomicU64>,
+) -> (PrefaceWatch, oneshot::Receiver<Greeting>) {
     let (report, greeting) = oneshot::channel();
-    (PrefaceWatch { stream, seen: 0, report: Some(report) }, greeting)
+    (PrefaceWatch { stream, received, seen: 0, report: Some(report) }, greeting)
 }
 
 impl PrefaceWatch {
@@ -60,6 +67,7 @@ impl AsyncRead for PrefaceWatch {
         }
         let before = buffer.filled().len();
         let read = ready!(Pin::new(&mut self.stream).poll_read(cx, buffer));
+        self.received.fetch_add((buffer.filled().len() - before) as u64, Ordering::Relaxed);
         if self.report.is_some() {
             self.observe(read.as_ref().map(|()| &buffer.filled()[before..]));
         }
