@@ -3,6 +3,7 @@
 use super::archive::{Reader, backup_key, on_thread, target};
 use super::records::warn_of_unapplied_entries;
 use rusd_backup::continuous::target::Resolved;
+use rusd_backup::inspect::unapplied_by_etcd;
 use rusd_backup::keys;
 use rusd_backup::range_snapshot::RangeSnapshot;
 use rusd_ops::copy::{BackupFiles, LeaseTtls, SnapshotWriter};
@@ -25,7 +26,9 @@ impl BackupFiles for Files {
                 return Err("a snapshot has no times".into());
             }
             (RecordsLocation::Snapshot(path), ArchiveTarget::Latest) => {
-                keys::find_with_leases(path, key, end, 0)?
+                let (found, leases) = keys::find_with_leases(path, key, end, 0)?;
+                check_complete(path, &found)?;
+                (found, leases)
             }
             (RecordsLocation::Snapshot(path), ArchiveTarget::Revision(revision)) => {
                 keys::find_with_leases(path, key, end, *revision)?
@@ -50,6 +53,19 @@ impl BackupFiles for Files {
     fn create(&self, path: &Path) -> Result<Box<dyn SnapshotWriter>, ArchiveFailure> {
         Ok(Box::new(Writer(RangeSnapshot::create(path)?)))
     }
+}
+
+/// Refuses a data directory whose write-ahead log may have acknowledged writes that `found` lacks.
+fn check_complete(path: &Path, found: &keys::FoundKeys) -> Result<(), ArchiveFailure> {
+    let problem = match unapplied_by_etcd(path).map(|entries| entries + found.to_apply) {
+        Ok(0) => return Ok(()),
+        Ok(entries) => format!(
+            "the member was not stopped cleanly, and its write-ahead log has {entries} more \
+             entries. Start it and stop it again, or copy from it while it runs"
+        ),
+        Err(error) => format!("its write-ahead log may have further writes: {error}"),
+    };
+    Err(format!("{problem}. To copy without those, add --at-revision={}", found.revision).into())
 }
 
 struct Writer(RangeSnapshot);

@@ -157,3 +157,26 @@ pub(super) fn to_apply(opened: &OpenedStore) -> u64 {
     let last = opened.engine.log_bounds().0.map(|(_, last)| last);
     end(last).saturating_sub(end(opened.state.applied()))
 }
+
+/// How many entries of a stopped etcd's write-ahead log are missing in its database. `path` is its
+/// data directory or that database. For anything else the result is 0.
+///
+/// # Errors
+/// The log is damaged, or is not beside the database.
+pub fn unapplied_by_etcd(path: &Path) -> Result<u64, InspectError> {
+    let member = match (locate(path)?, path.ancestors().nth(2)) {
+        (DataSource::Etcd(member), _) => member,
+        (DataSource::File, Some(member)) if path.ends_with("snap/db") => member.into(),
+        _ => return Ok(0),
+    };
+    let database = Database::open(&member.join("snap/db"), Lock::Shared)?;
+    let next = rusd_snapshot::contents::read(&database)?.consistent_index + 1;
+    let log = Log::open(&member.join("wal"))?;
+    // The entries before the log's first one are in a snapshot that etcd has not installed.
+    let mut missing = log.indexes().start.saturating_sub(next);
+    for entry in log.entries(next + missing) {
+        // A new leader's first entry is empty.
+        missing += u64::from(!entry?.data.is_empty());
+    }
+    Ok(missing)
+}
