@@ -245,6 +245,18 @@ fn failed(failure: ProposalFailure) -> Error {
     }
 }
 
+/// By how much a proposal may exceed `--max-request-bytes`. `rusd copy` writes each value in a
+/// transaction with its bookkeeping, and the largest value of its source must still fit.
+fn allowance(proposal: &Proposal) -> usize {
+    let Some(proposal::Command::Txn(txn)) = &proposal.command else { return 0 };
+    let first = txn.compare.first();
+    if first.is_some_and(|compare| compare.key.starts_with(b"rusd.copy/owner/")) {
+        64 << 10
+    } else {
+        0
+    }
+}
+
 impl ProposerInner {
     /// Registers a waiter and builds the proposal. Returns both, and the proposal's size in bytes.
     fn build_proposal(
@@ -272,7 +284,7 @@ impl ProposerInner {
             command: Some(command),
         });
         let bytes = proposal.encoded_len();
-        if bytes > self.request_bytes_max {
+        if bytes > self.request_bytes_max && bytes > self.request_bytes_max + allowance(&proposal) {
             return Err(Error::RequestTooLarge);
         }
         Ok((waiter, proposal, bytes))
