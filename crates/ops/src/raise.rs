@@ -4,23 +4,35 @@
 //! waits for a revision in the future, and gets neither events nor an error. And a stale update may
 //! match a key's new revision by chance.
 //!
-//! rusd raises its revision with one call. On etcd each revision takes a write.
+//! The history before the raise must then be compacted. Otherwise a read at an old revision would
+//! succeed, and find none of the keys.
+//!
+//! rusd raises its revision with one call, and compacts only the range. On etcd each revision takes
+//! a write, and a compaction would also take the history of other tenants.
 
 use crate::backoff::with_backoff;
+use crate::copy::{BOOKKEEPING, RECORDS, standby_prefix};
+use crate::undo::cli::KeyRange;
+use crate::undo::cluster::Cluster;
 use futures::{TryStreamExt, stream};
 use prost::Message;
-use rusd_client::pb::revisions::{RaiseRequest, RaiseResponse};
-use rusd_client::pb::{
-    LeaseGrantRequest, LeaseGrantResponse, LeaseRevokeRequest, LeaseRevokeResponse, PutRequest,
-    PutResponse,
+use rusd_client::pb::revisions::{
+    CompactRangeRequest, CompactRangeResponse, IdentifyRequest, IdentifyResponse, RaiseRequest,
+    RaiseResponse,
 };
-use rusd_ctl::client::{Client, Code, Method, PERMISSION_DENIED, RpcError, method};
+use rusd_client::pb::{
+    CompactionRequest, CompactionResponse, KeyValue, LeaseGrantRequest, LeaseGrantResponse,
+    LeaseRevokeRequest, LeaseRevokeResponse, PutRequest, PutResponse, RangeRequest, RangeResponse,
+};
+use rusd_ctl::client::{COMPACTED, Code, Method, PERMISSION_DENIED, RpcError, method};
 use rusd_ctl::exit::{Exit, FAILED};
 use rusd_ctl::print::stderr_line;
-use rusd_ctl::settings::Settings;
 
 /// The margin above the old cluster's revision, if it is unknown how far that has gone or will go.
-pub const WIDE_MARGIN: i64 = 1_000_000_000;
+/// A restore of that cluster adds a billion, so this leaves room for several.
+pub const WIDE_MARGIN: i64 = 10_000_000_000;
+/// What `rusd restore` adds to the revision by default.
+const RESTORE_BUMP: i64 = 1_000_000_000;
 /// The margin where each revision takes a write.
 const WRITTEN_MARGIN: i64 = 10_000;
 /// The largest gap that is closed by writing. That takes about five minutes on etcd.
@@ -32,6 +44,18 @@ const WRITES_PER_LEASE: i64 = 5000;
 const PADDING_TTL_SECS: i64 = 300;
 /// The key that is written for a backup. `rusd copy` never copies keys with its prefix.
 const PADDING_KEY: &[u8] = b"rusd.copy/padding";
+
+/// The reason in [`Raising::ByWriting`] for a server that lacks the call.
+pub const WITHOUT_CALL: &str = "it is etcd or an older rusd";
+/// What a plan says of a cluster that [`Raiser::compact_range`] will leave alone.
+pub const NEEDS_COMPACTION: &str = "Warning: the target cannot compact these keys alone, and has other \
+    keys whose history it keeps. So a client with an old revision would get wrong results from it. \
+    Before clients use the keys, run the `etcdctl compact` that is printed at the end.";
+
+/// The command that [`NEEDS_COMPACTION`] announces.
+pub fn advise_compaction(revision: i64) -> String {
+    format!("Before clients use these keys, run this on the target: etcdctl compact {revision}")
+}
 
 /// Why a revision was not raised.
 #[derive(Debug, thiserror::Error)]
@@ -84,10 +108,7 @@ impl Raising {
 
 /// A cluster whose revision may be raised.
 #[derive(Clone, Copy)]
-pub struct Raiser<'a> {
-    pub client: &'a Client,
-    pub settings: &'a Settings,
-}
+pub struct Raiser<'a>(pub &'a Cluster);
 
 impl Raiser<'_> {
     /// Asks the cluster which method it allows.
@@ -100,7 +121,7 @@ impl Raiser<'_> {
         Ok(match raised.await {
             Ok(_) => Raising::ByCall,
             Err(failure) => Raising::ByWriting(match failure.code {
-                Code::Unimplemented => "it is etcd or an older rusd",
+                Code::Unimplemented => WITHOUT_CALL,
                 Code::PermissionDenied => "the user is not root",
                 Code::FailedPrecondition => "one of its members runs an older release",
                 _ => return Err(failure),
@@ -131,6 +152,13 @@ impl Raiser<'_> {
         raising.check(gap)?;
         let Raising::ByWriting(reason) = raising else {
             stderr_line(format_args!("Raised the revision to {wanted}."));
+            if gap > RESTORE_BUMP / 2 {
+                stderr_line(format_args!(
+                    "Back up the target again. A restore from an older snapshot of it now needs \
+                     --bump-revision={} or more.",
+                    wanted.saturating_add(RESTORE_BUMP)
+                ));
+            }
             return Ok(());
         };
         stderr_line(format_args!("Raising the revision to {wanted}, with {gap} writes."));
@@ -160,19 +188,100 @@ impl Raiser<'_> {
         Ok(())
     }
 
-    /// Makes sure that keys from a backup get higher revisions than it has. Nothing is done for
-    /// the cluster that it was taken from, which is never behind it.
+    /// Whether the cluster would answer for a backup's revision with another history. `newest` is
+    /// the key that the backup has changed last.
+    pub async fn is_foreign(self, revision: i64, newest: &KeyValue) -> Result<bool, RpcError> {
+        let request = RangeRequest { key: newest.key.clone(), revision, ..RangeRequest::default() };
+        match self.call::<RangeResponse>(method::RANGE, request).await {
+            Ok(response) => Ok(response.kvs.first() != Some(newest)),
+            // The revision is compacted, or in the future.
+            Err(failure) if failure.code == Code::OutOfRange => Ok(!failure.is(COMPACTED)),
+            Err(failure) => Err(failure),
+        }
+    }
+
+    /// Raises the revision above that of another cluster's backup, and returns it.
     pub async fn raise_above_backup(
         self,
         current: i64,
         backup_revision: i64,
         allows_lower: bool,
-    ) -> Result<(), RaiseError> {
-        if current < backup_revision {
-            let wanted = backup_revision.saturating_add(self.method().await?.margin());
-            self.raise((current, wanted), PADDING_KEY, allows_lower).await?;
+    ) -> Result<i64, RaiseError> {
+        let wanted = backup_revision.saturating_add(self.method().await?.margin());
+        let has_risen =
+            current < wanted && self.raise((current, wanted), PADDING_KEY, allows_lower).await?;
+        Ok(if has_risen { wanted } else { current })
+    }
+
+    /// Makes the range's revisions before this one fail as compacted. Returns false if that would
+    /// take the history of other keys. Revision 0 only asks.
+    pub async fn compact_range(self, keys: &KeyRange, revision: i64) -> Result<bool, RpcError> {
+        let request =
+            CompactRangeRequest { key: keys.key.clone(), range_end: keys.end.clone(), revision };
+        // For all keys an ordinary compaction does the same, and every release knows it.
+        let is_everything = keys.key == [0] && keys.end == [0];
+        if !is_everything
+            && self.ask::<CompactRangeResponse>(method::COMPACT_RANGE, request).await?.is_some()
+        {
+            return Ok(true);
         }
-        Ok(())
+        Ok(self.is_alone(keys).await? && (revision == 0 || self.compact(revision, false).await?))
+    }
+
+    /// Compacts the whole store. Returns false if the user may not.
+    pub async fn compact(self, revision: i64, physical: bool) -> Result<bool, RpcError> {
+        let request = CompactionRequest { revision, physical };
+        match self.ask::<CompactionResponse>(method::COMPACT, request).await {
+            Err(failure) if failure.is(COMPACTED) => Ok(true),
+            compacted => Ok(compacted?.is_some()),
+        }
+    }
+
+    /// Whether the cluster is known to have no keys beyond the range, apart from other standbys.
+    pub async fn is_alone(self, keys: &KeyRange) -> Result<bool, RpcError> {
+        // A proxy with a namespace refuses this call. It hides the other tenants' keys.
+        match self.call::<IdentifyResponse>(method::IDENTIFY, IdentifyRequest {}).await {
+            Err(failure) if failure.code == Code::PermissionDenied => return Ok(false),
+            Err(failure) if failure.code != Code::Unimplemented => return Err(failure),
+            _ => {}
+        }
+        let read = async |keys: &KeyRange, count_only: bool, revision: i64| {
+            let (key, range_end) = (keys.key.clone(), keys.end.clone());
+            let request =
+                RangeRequest { key, range_end, count_only, revision, ..Default::default() };
+            self.ask::<RangeResponse>(method::RANGE, request).await
+        };
+        let Some(all) = read(&KeyRange::prefixed(b""), true, 0).await? else { return Ok(false) };
+        let revision = all.header.unwrap_or_default().revision;
+        let records =
+            read(&KeyRange::prefixed(RECORDS), false, revision).await?.unwrap_or_default();
+        let standbys = records.kvs.iter().filter_map(standby_prefix);
+        let others = Vec::from_iter(standbys.chain([BOOKKEEPING]).map(KeyRange::prefixed));
+        let mut counted: Vec<&KeyRange> = Vec::new();
+        let mut known = 0;
+        for range in [keys].into_iter().chain(&others) {
+            // No key may count twice.
+            if !counted.iter().any(|other| other.contains(&range.key) || range.contains(&other.key))
+            {
+                known += read(range, true, revision).await?.unwrap_or_default().count;
+                counted.push(range);
+            }
+        }
+        Ok(known == all.count)
+    }
+
+    /// Sends a request. `None` means that the server lacks the call, or does not let this user or
+    /// this cluster's releases use it.
+    pub async fn ask<A: Message + Default>(
+        self,
+        method: Method,
+        request: impl Message + Clone,
+    ) -> Result<Option<A>, RpcError> {
+        let refusals = [Code::Unimplemented, Code::PermissionDenied, Code::FailedPrecondition];
+        match self.call(method, request).await {
+            Err(failure) if refusals.contains(&failure.code) => Ok(None),
+            result => result.map(Some),
+        }
     }
 
     async fn call<A: Message + Default>(
@@ -180,6 +289,6 @@ impl Raiser<'_> {
         method: Method,
         request: impl Message + Clone,
     ) -> Result<A, RpcError> {
-        with_backoff(|| self.client.call(method, request.clone(), self.settings.deadline())).await
+        with_backoff(|| self.0.call(method, request.clone())).await
     }
 }

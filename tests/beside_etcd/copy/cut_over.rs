@@ -56,7 +56,7 @@ async fn a_move_under_writes_loses_none() {
             assert!(follower.exit_status().is_none(), "a refused command stops no follower");
             // The limit is generous, because the machine may be busy.
             let freeze = ["--freeze-role=blue", "--max-pause=1m"];
-            expect(&[&flags[..], &freeze].concat(), 0, "the role \"wide\" can also write")
+            expect(&[&flags[..], &freeze].concat(), 0, "Leave the source read-only")
         });
         assert!(!format!("{done:?}{}", follower.log()).contains("root-secret"));
         assert_refuses(&mut follower, "has taken over").await;
@@ -96,4 +96,76 @@ async fn the_source_is_writable_after_a_failed_move() {
     shell.env("ETCDCTL_PASSWORD", "root-secret").env("ETCDCTL_ENDPOINTS", "http://127.0.0.1:1");
     assert_eq!(run(shell, TEST_TIMEOUT).code, Some(0));
     assert!(tenant_can_write(&source, "/blue/b"));
+}
+
+fn as_root(cluster: &Cluster, line: &str) {
+    let done = cluster.etcdctl(&Vec::from_iter(line.split(' ').chain(["--user=root:root-secret"])));
+    assert_eq!(done.code, Some(0), "{line}: {done:?}");
+}
+
+/// The command that freezes `blue` between two clusters that both have that tenant.
+fn move_flags(source: &Cluster, target: &Cluster) -> Vec<String> {
+    let login = |side, cluster: &Cluster| {
+        format!("--{side}-user=root --{side}-password-file={}/password", cluster.root().display())
+    };
+    let sides = [from(source), to(target), login("from", source), login("to", target)].join(" ");
+    let line = format!("{sides} {PREFIX} --cut-over --freeze-role=blue --max-pause=1m");
+    line.split(' ').map(String::from).collect()
+}
+
+async fn two_sites() -> (Cluster, Cluster) {
+    let flags = ["--bcrypt-cost=4"];
+    let (a, b) = tokio::join!(start(Kind::Rusd, 1, &flags), start(Kind::Rusd, 1, &flags));
+    grant(&a, 7, 600).await;
+    write(&a, vec![put("/blue/leased", "", 7)]).await;
+    add_tenant(&a);
+    add_tenant(&b);
+    (a, b)
+}
+
+#[tokio::test]
+async fn a_move_and_the_way_back_leave_one_side_writable() {
+    let (a, b) = two_sites().await;
+    let (there, back) = (move_flags(&a, &b), move_flags(&b, &a));
+    let there = Vec::from_iter(there.iter().map(String::as_str));
+    as_root(&a, "user grant-role blue wide");
+    expect(&there, 1, "could go on writing to the source, through the role \"wide\"");
+    as_root(&a, "user revoke-role blue wide");
+    as_root(&a, "user revoke-role blue blue");
+    expect(&there, 1, "has no user");
+    as_root(&a, "user grant-role blue blue");
+    expect(&there, 0, "The target equals the source");
+
+    let back = Vec::from_iter(back.iter().map(String::as_str).chain(["--replace", "--yes"]));
+    expect(&back, 1, "could not write \"/blue/\" on the target");
+    assert!(tenant_can_write(&b, "/blue/moved"));
+    as_root(&a, "role grant-permission blue readwrite /blue/ --prefix");
+    expect(&back, 0, "The target equals the source");
+    assert!(tenant_can_write(&a, "/blue/back") && !tenant_can_write(&b, "/blue/back"));
+    as_root(&a, "auth disable");
+    assert_eq!(keys(&a, "/blue/leased").await[0].lease, 7);
+}
+
+#[tokio::test]
+async fn a_frozen_source_is_thawed_for_a_late_write_but_not_after_another_move() {
+    let (source, target) = two_sites().await;
+    let flags = move_flags(&source, &target);
+    let flags = Vec::from_iter(flags.iter().map(String::as_str));
+    let suspended = async |log| {
+        let mut copier = Process::spawn(command(&flags), &target.root().join(log));
+        wait_for_text(&copier, "The last changes took").await;
+        copier.signal(libc::SIGSTOP);
+        copier
+    };
+    let mut first = suspended("first.log").await;
+    as_root(&source, "put /blue/late 1");
+    first.signal(libc::SIGCONT);
+    assert_eq!(first.wait().await.code(), Some(1), "{}", first.log());
+    assert!(tenant_can_write(&source, "/blue/a"));
+
+    let mut second = suspended("second.log").await;
+    expect(&flags, 0, "is read-only already");
+    second.signal(libc::SIGCONT);
+    assert_refuses(&mut second, "The source stays read-only").await;
+    assert!(!tenant_can_write(&source, "/blue/b"));
 }

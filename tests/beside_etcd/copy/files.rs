@@ -85,3 +85,29 @@ async fn keys_from_a_snapshot_get_higher_revisions_in_a_younger_cluster() {
         assert_copied(&source, &second, 501).await;
     }
 }
+
+#[tokio::test]
+async fn another_clusters_backup_is_recognized_by_a_target_that_is_ahead() {
+    let (source, target) = tokio::join!(start(Kind::Rusd, 1, &[]), start(Kind::Rusd, 1, &[]));
+    fill(&source, "/blue/", 3).await;
+    fill(&target, "/green/", 500).await;
+    let file = source.root().join("all.db");
+    save(&source, &file);
+    expect(&[&format!("--from={}", file.display()), &to(&target), PREFIX], 0, "Compared 3 keys");
+    assert_copied(&source, &target, 100).await;
+    assert!(!is_compacted(&target, "/green/", 2).await);
+}
+
+#[tokio::test]
+async fn a_killed_etcds_directory_is_refused() {
+    let lazy = ["--backend-batch-interval=1h"];
+    let (mut source, target) = tokio::join!(start(Kind::Etcd, 1, &lazy), start(Kind::Rusd, 1, &[]));
+    fill(&source, "/blue/", 3).await;
+    source.kill(0);
+    let flags = [&format!("--from={}", source.members[0].data_dir.display()), &to(&target), PREFIX];
+    expect(&flags, 1, "was not stopped cleanly");
+    source.start(0);
+    source.wait_all().await;
+    source.terminate(0).await;
+    expect(&flags, 0, "Compared 3 keys");
+}

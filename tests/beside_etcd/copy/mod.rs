@@ -7,13 +7,15 @@
 //! | `cut_over` | a move under writes, and moves that fail |
 //! | `files` | one tenant's backup and restore |
 //! | `faults` | a seeded mixture of kills and compactions |
-//! | `raise` | the call that raises rusd's revision |
+//! | `space` | the target's quota and limits |
+//! | `raise` | the calls that raise rusd's revision, and compact a range |
 
 mod cut_over;
 mod faults;
 mod files;
 mod once;
 mod raise;
+mod space;
 mod standby;
 
 use crate::etcd_files::dataset::etcd_cluster;
@@ -144,6 +146,15 @@ async fn granted_ttl(cluster: &Cluster, id: i64) -> i64 {
         .granted_ttl
 }
 
+async fn is_compacted(cluster: &Cluster, key: &'static str, revision: i64) -> bool {
+    let request = RangeRequest { key: key.into(), revision, ..Default::default() };
+    client(cluster)
+        .kv
+        .range(request)
+        .await
+        .is_err_and(|status| status.message().contains("compacted"))
+}
+
 /// Checks all that a finished copy promises. `issued` is a revision of the source.
 async fn assert_copied(source: &Cluster, target: &Cluster, issued: i64) {
     let brief = |kv: &KeyValue| (kv.key.clone(), kv.value.clone(), kv.lease);
@@ -157,6 +168,7 @@ async fn assert_copied(source: &Cluster, target: &Cluster, issued: i64) {
             kv.mod_revision
         );
     }
+    assert!(issued == 0 || is_compacted(target, "/blue/", issued).await, "{issued} is readable");
     for id in lease_ids(target).await {
         assert!(granted_ttl(target, id).await <= 3600, "lease {id:x} would never expire");
     }

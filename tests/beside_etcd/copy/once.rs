@@ -23,7 +23,17 @@ async fn a_tenant_arrives_with_its_leases_and_higher_revisions() {
 
         expect(&[&flags[..], &["--dry-run"]].concat(), 0, "passwords and limits are not copied");
         assert_eq!(revision(&target).await, before);
-        expect(&flags, 0, "Compared 2515 keys, after writing or deleting 2515");
+        if kinds.1 == Kind::Etcd {
+            expect(&flags, 1, "cannot compact these keys alone");
+        }
+        let confirmed = [&flags[..], &["--yes"]].concat();
+        let done = expect(&confirmed, 0, "Compared 2515 keys, after writing or deleting 2515");
+        assert!(!is_compacted(&target, "/red/", before).await);
+        let advice = done.stdout.lines().find_map(|line| line.split_once("target: etcdctl "));
+        assert_eq!(advice.is_some(), kinds.1 == Kind::Etcd);
+        if let Some((_, command)) = advice {
+            assert_eq!(target.etcdctl(&Vec::from_iter(command.split(' '))).code, Some(0));
+        }
         assert_copied(&source, &target, revision(&source).await).await;
         assert_eq!((lease_ids(&target).await, granted_ttl(&target, 7).await), (vec![7], 600));
         assert_eq!((keys(&target, "/red/").await, keys(&target, "/green/").await), (red, vec![]));
@@ -120,9 +130,27 @@ fn flags_without_an_effect_are_refused() {
         (&format!("{both} --cut-over --freeze-role="), "needs a role"),
         (&format!("{both} --follow --cut-over"), "mutually exclusive"),
         (&format!("{both} --promote"), "only the standby"),
+        ("--from=x.db --to=127.0.0.1", "is ambiguous"),
+        ("--from=x.db --to=127.0.0.1:1,", "is ambiguous"),
+        ("--from=x.db --to=etcd.default.svc", "is ambiguous"),
+        ("--from=Cargo.toml --to=./Cargo.toml", "would overwrite"),
+        (&format!("{both} --abandon"), "only the standby"),
+        (&format!("{both} --cut-over --freeze-role=blue --max-pause=0"), "no cut-over can succeed"),
+        (&format!("{both} --rate=10"), "with its unit"),
+        (&format!("{both} --rate=8Mb/s"), "in bytes"),
         (&format!("{both} --rate=fast"), "takes a size"),
     ] {
         let done = expect(&Vec::from_iter(flags.split(' ')), 2, part);
         assert!(!done.stderr.contains("secret"), "{done:?}");
     }
+}
+
+#[tokio::test]
+async fn a_watch_that_came_before_the_keys_is_compacted() {
+    let (source, target) = tokio::join!(start(Kind::Rusd, 1, &[]), start(Kind::Rusd, 1, &[]));
+    fill(&source, "/blue/", 300).await;
+    let mut early = Events::from(&target, revision(&source).await + 1).await;
+    assert!(early.responses.message().await.unwrap().unwrap().created);
+    expect(&[&from(&source), &to(&target), PREFIX], 0, "Compared 300 keys");
+    assert!(early.responses.message().await.unwrap().unwrap().compact_revision > 100_000);
 }

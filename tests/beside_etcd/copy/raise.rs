@@ -23,7 +23,7 @@ async fn history_and_the_revision_survive_a_snapshot_and_the_way_back_to_etcd() 
     assert_eq!(write(&cluster, vec![put("/blue/after", "", 0)]).await, RAISED + 1);
     raise(&cluster, 2 * RAISED).await;
     raise(&cluster, 5).await;
-    assert_eq!(try_raise(&cluster, i64::MAX).await.0, 400);
+    assert_eq!(try_raise(&cluster, 1 << 62).await.0, 400);
     assert!(cluster.log(0).contains("raised the revision"), "it is audited");
     let expected = hash(&cluster).await;
     let check = async |cluster: &Cluster| {
@@ -66,4 +66,30 @@ async fn it_waits_until_all_members_support_it() {
     eventually("a raise", || async { (try_raise(&cluster, 1000).await.0 == 200).then_some(()) })
         .await;
     assert_eq!(cluster.client(1).put("key", "").await.expect("a put"), 1001);
+}
+
+#[tokio::test]
+async fn a_compacted_range_survives_a_snapshot_and_stands_in_the_way_to_etcd() {
+    let (source, mut target) = tokio::join!(start(Kind::Rusd, 1, &[]), start(Kind::Rusd, 1, &[]));
+    fill(&source, "/blue/", 3).await;
+    expect(&[&from(&source), &to(&target), PREFIX], 0, "Compared 3 keys");
+    let file = target.root().join("moved.db");
+    save(&target, &file);
+    let restored_rusd = restored(Kind::Rusd, &file, &[]).await;
+    assert!(is_compacted(&restored_rusd, "/blue/", 2).await);
+    assert!(!is_compacted(&restored_rusd, "/green/", 2).await);
+    assert_eq!(contents(&restored(Kind::Etcd, &file, &[]).await).await, contents(&source).await);
+
+    target.terminate(0).await;
+    let data_dir = format!("--data-dir={}", target.members[0].data_dir.display());
+    let arguments = ["to-etcd", &data_dir, "--version=3.7"];
+    let mut converting = Command::new(rusd());
+    converting.args(arguments);
+    let refused = run(converting, TEST_TIMEOUT);
+    assert!(refused.stderr.contains("Run `etcdctl compact 1000"), "{refused:?}");
+    target.start(0);
+    target.wait_all().await;
+    compact(&target).await;
+    target.terminate(0).await;
+    run_tool(rusd(), &arguments);
 }

@@ -233,3 +233,96 @@ async fn a_restored_or_replaced_source_is_not_mirrored() {
         wait_equal(&source, &target).await;
     }
 }
+
+#[tokio::test]
+async fn after_a_compaction_the_values_decide() {
+    let (mut source, target) = tokio::join!(start(Kind::Etcd, 1, &[]), start(Kind::Rusd, 1, &[]));
+    fill(&source, "/blue/old/", 3).await;
+    drop(follow(&source, &target, &[]).await);
+    write(&source, vec![delete_prefix("/blue/old/"), put("/blue/new", "1", 0)]).await;
+    compact(&source).await;
+    let follower = follow(&source, &target, &[]).await;
+    let snapshot = source.root().join("old.db");
+    save(&source, &snapshot);
+    write(&source, vec![put("/blue/new", "2", 0), put("/blue/newest", "", 0)]).await;
+    wait_equal(&source, &target).await;
+    drop(follower);
+
+    replace(&mut source, Kind::Etcd, Some((&snapshot, &[]))).await;
+    for _ in 0..30 {
+        compact(&source).await;
+    }
+    assert_refuses(&mut spawn_follower(&source, &target, &[]), "\"/blue/new\" is not what").await;
+}
+
+#[tokio::test]
+async fn a_promotion_stays_above_a_restored_source() {
+    let (mut source, target) = tokio::join!(start(Kind::Rusd, 1, &[]), start(Kind::Rusd, 1, &[]));
+    fill(&source, "/blue/", 3).await;
+    let mut follower = follow(&source, &target, &[]).await;
+    let snapshot = source.root().join("old.db");
+    save(&source, &snapshot);
+    let bump = ["--bump-revision=70000000000", "--mark-compacted"];
+    replace(&mut source, Kind::Rusd, Some((&snapshot, &bump))).await;
+    assert_refuses(&mut follower, "restored or replaced").await;
+    expect(&[&to(&target), PREFIX, "--promote"], 0, "now needs --bump-revision=");
+    assert_copied(&source, &target, revision(&source).await).await;
+}
+
+#[tokio::test]
+async fn a_chain_keeps_lease_ids_and_its_middle_can_be_abandoned() {
+    let rusd_cluster = || start(Kind::Rusd, 1, &[]);
+    let (a, b, c) = tokio::join!(rusd_cluster(), rusd_cluster(), rusd_cluster());
+    let mut first = follow(&a, &b, &[]).await;
+    assert!(revision(&b).await < 1000, "the prefix may be mistyped, so nothing is raised yet");
+    grant(&a, 7, 600).await;
+    write(&a, vec![put("/blue/leased", "", 7)]).await;
+    wait_equal(&a, &b).await;
+    drop(follow(&b, &c, &[]).await);
+    expect(&[&to(&c), PREFIX, "--promote"], 0, "Promoted");
+    assert_copied(&a, &c, revision(&b).await).await;
+
+    let said = |cluster: &Cluster, word: &str| {
+        let mut command = Command::new(rusd());
+        command.args([word, "--endpoints", &cluster.endpoints()[0]]);
+        run(command, TEST_TIMEOUT).stdout
+    };
+    assert!(said(&c, "undo").starts_with("No deletions"));
+    assert!(said(&b, "status").contains("is the target of `rusd copy`"));
+    expect(&[&to(&b), PREFIX, "--abandon"], 1, "Its 1 key will be deleted");
+    expect(&[&to(&b), PREFIX, "--abandon", "--yes"], 0, "Abandoned");
+    assert_refuses(&mut first, "has taken over").await;
+    assert_eq!(
+        (keys(&b, "/").await, keys(&b, "rusd").await, lease_ids(&b).await),
+        (vec![], vec![], vec![])
+    );
+}
+
+#[tokio::test]
+async fn a_replayed_job_does_not_pass_for_the_same_history() {
+    let (mut source, target) = tokio::join!(start(Kind::Etcd, 1, &[]), start(Kind::Rusd, 1, &[]));
+    let job = async |source: &Cluster, result: &str| {
+        write(source, vec![put("/blue/result", result, 0)]).await;
+        write(source, vec![put("/blue/status", "done", 0)]).await;
+    };
+    job(&source, "first").await;
+    drop(follow(&source, &target, &[]).await);
+    replace(&mut source, Kind::Etcd, None).await;
+    job(&source, "second").await;
+    assert_refuses(&mut spawn_follower(&source, &target, &[]), "\"/blue/result\" is not").await;
+}
+
+#[tokio::test]
+async fn a_source_may_delete_all_keys_and_more_than_a_response_holds() {
+    let (source, target) = tokio::join!(start(Kind::Etcd, 1, &[]), start(Kind::Rusd, 1, &[]));
+    fill(&source, "/blue/a/", 1).await;
+    fill(&source, "/blue/b/", 4000).await;
+    let follower = follow(&source, &target, &["--max-recv-bytes=50000"]).await;
+    write(&source, vec![delete_prefix("/blue/b/")]).await;
+    wait_equal(&source, &target).await;
+    assert!(follower.log().contains("too large to receive"), "{}", follower.log());
+    drop(follower);
+    write(&source, vec![delete_prefix("/blue/")]).await;
+    let _follower = follow(&source, &target, &[]).await;
+    wait_equal(&source, &target).await;
+}

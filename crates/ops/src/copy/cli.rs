@@ -16,7 +16,7 @@ use rusd_ctl::settings::{Settings, TlsSettings, prompt_password};
 use rusd_gocompat::{parse_size, quote};
 use std::ffi::OsString;
 use std::io::IsTerminal;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::os::unix::ffi::OsStringExt;
 use std::path::PathBuf;
 use std::time::Duration;
@@ -30,6 +30,21 @@ const MESSAGE_BYTES_MAX: usize = 16 << 20;
 /// certificate that is meant for one cluster must not reach the other.
 const SINGLE_CLUSTER_FLAGS: [&str; 8] =
     ["endpoints", "cacert", "cert", "key", "user", "password", "auth-jwt-token", "discovery-srv"];
+/// The usual ends of a member's host name.
+const DOMAINS: [&str; 12] = [
+    "cloud",
+    "com",
+    "corp",
+    "example",
+    "internal",
+    "io",
+    "lan",
+    "local",
+    "localdomain",
+    "net",
+    "org",
+    "svc",
+];
 const BACKUP_FLAGS: [&str; 6] = [
     "at-time",
     "timeline",
@@ -80,10 +95,11 @@ pub static COPY: Command = Command {
         Flag::new(
             "max-pause",
             FlagKind::Duration,
-            "2s",
+            "5s",
             "With --freeze-role: give up, and allow writes again, within this time",
         ),
         Flag::bool("promote", "Make a standby usable although its source is gone"),
+        Flag::bool("abandon", "End an unfinished copy, and delete its keys from the target"),
         Flag::bool("replace", "Overwrite and delete the target's own keys in the range"),
         ALLOW_LOWER_REVISIONS,
         YES,
@@ -118,6 +134,7 @@ pub enum Mode {
     Follow,
     CutOver,
     Promote,
+    Abandon,
 }
 
 /// The value of `--from`.
@@ -147,7 +164,7 @@ pub struct Request {
     pub metrics_address: Option<SocketAddr>,
 }
 
-/// Checks the flags. There is no origin with `--promote`.
+/// Checks the flags. There is no origin with `--promote` and `--abandon`.
 pub async fn read(mut call: Invocation) -> Outcome<(Request, Option<Origin>, Destination)> {
     if let Some(arg) = call.args.first() {
         return usage(format!("unexpected argument {}: use --from, --to and --prefix", quote(arg)));
@@ -168,6 +185,13 @@ pub async fn read(mut call: Invocation) -> Outcome<(Request, Option<Origin>, Des
     if !flags.is_set("command-timeout") {
         settings.command_timeout = REQUEST_TIMEOUT;
     }
+    if !flags.is_set("dial-timeout") {
+        settings.dial_timeout = REQUEST_TIMEOUT;
+    }
+    // On a slow link a ping waits behind the data. Calls and watches notice silence by themselves.
+    if !flags.is_set("keepalive-time") && !flags.is_set("keepalive-timeout") {
+        settings.keep_alive.0 = Duration::ZERO;
+    }
     let limit = |name, given| if flags.is_set(name) { given } else { MESSAGE_BYTES_MAX };
     let (sent, received) = settings.max_message_bytes;
     settings.max_message_bytes =
@@ -182,13 +206,21 @@ pub async fn read(mut call: Invocation) -> Outcome<(Request, Option<Origin>, Des
         Location::File(path) => {
             forbid(flags, &connection_flags("to"), "a cluster as --to")?;
             forbid(flags, &["replace", ALLOW_LOWER_REVISIONS.name], "a cluster as --to")?;
+            if let Some(Origin::Backup(RecordsLocation::Snapshot(source), _)) = &origin
+                && let (Ok(source), Ok(target)) = (source.canonicalize(), path.canonicalize())
+                && target.starts_with(source)
+            {
+                return usage("--to would overwrite the backup that --from names");
+            }
             Destination::File(path)
         }
     };
     let is_to_cluster = matches!(destination, Destination::Cluster(_));
     match (request.mode, &origin) {
-        (Mode::Promote, None) if is_to_cluster => {}
-        (Mode::Promote, _) => return usage("--promote takes only the standby cluster, as --to"),
+        (Mode::Promote | Mode::Abandon, None) if is_to_cluster => {}
+        (Mode::Promote | Mode::Abandon, _) => {
+            return usage("--promote and --abandon take only the standby cluster, as --to");
+        }
         (_, None) => return usage("missing --from: give a cluster's URL, or a backup"),
         (Mode::Once, _) => {}
         (_, Some(Origin::Cluster(_))) if is_to_cluster => {}
@@ -198,12 +230,13 @@ pub async fn read(mut call: Invocation) -> Outcome<(Request, Option<Origin>, Des
 }
 
 fn request(flags: &Flags) -> Outcome<Request> {
-    let mode = match ["follow", "cut-over", "promote"].map(|name| flags.bool(name)) {
-        [false, false, false] => Mode::Once,
-        [true, false, false] => Mode::Follow,
-        [false, true, false] => Mode::CutOver,
-        [false, false, true] => Mode::Promote,
-        _ => return usage("--follow, --cut-over and --promote are mutually exclusive"),
+    let mode = match ["follow", "cut-over", "promote", "abandon"].map(|name| flags.bool(name)) {
+        [false, false, false, false] => Mode::Once,
+        [true, false, false, false] => Mode::Follow,
+        [false, true, false, false] => Mode::CutOver,
+        [false, false, true, false] => Mode::Promote,
+        [false, false, false, true] => Mode::Abandon,
+        _ => return usage("--follow, --cut-over, --promote and --abandon are mutually exclusive"),
     };
     if mode != Mode::CutOver {
         forbid(flags, &["freeze-role"], "--cut-over")?;
@@ -211,8 +244,14 @@ fn request(flags: &Flags) -> Outcome<Request> {
     if mode != Mode::Follow {
         forbid(flags, &["listen-metrics"], "--follow")?;
     }
-    if mode == Mode::Promote {
+    if matches!(mode, Mode::Promote | Mode::Abandon) {
         forbid(flags, &["replace"], "--from")?;
+    }
+    if mode == Mode::Abandon {
+        forbid(flags, &[ALLOW_LOWER_REVISIONS.name], "--from or --promote")?;
+    }
+    if flags.duration("max-pause").is_zero() {
+        return usage("no cut-over can succeed with this --max-pause; give a time such as 5s");
     }
     // A tenant's backup would otherwise replace all tenants if the prefix is forgotten.
     if flags.bool("replace") && !flags.is_set("prefix") {
@@ -229,11 +268,7 @@ fn request(flags: &Flags) -> Outcome<Request> {
     if prefix.starts_with(BOOKKEEPING) {
         return usage(format!("the keys below {} are never copied", quote(BOOKKEEPING)));
     }
-    let rate = match parse_size(flags.text("rate").trim_end_matches("/s")) {
-        _ if !flags.is_set("rate") => None,
-        Some(rate) if rate > 0 => Some(rate),
-        _ => return usage("--rate takes a size per second, such as 10MB"),
-    };
+    let rate = flags.is_set("rate").then(|| rate(&flags.text("rate"))).transpose()?;
     let metrics_address = match flags.text("listen-metrics").parse() {
         _ if !flags.is_set("listen-metrics") => None,
         Ok(address) => Some(address),
@@ -251,6 +286,31 @@ fn request(flags: &Flags) -> Outcome<Request> {
         rate,
         metrics_address,
     })
+}
+
+/// Reads bytes per second. `8Mb` usually means megabits, and a bare `10` megabytes.
+fn rate(text: &str) -> Outcome<u64> {
+    let size = text.trim().trim_end_matches("/s");
+    let may_be_bits = size.ends_with('b') && size.contains(char::is_uppercase);
+    match parse_size(size) {
+        Some(rate) if !may_be_bits && (rate >= 1000 || (rate > 0 && size.ends_with('B'))) => {
+            Ok(rate)
+        }
+        _ => usage("--rate takes a size per second in bytes, with its unit, such as 10MB"),
+    }
+}
+
+/// Whether a value without a scheme is likelier to mean a cluster than a file.
+fn looks_like_address(value: &str) -> bool {
+    let first = value.split(',').next().unwrap_or_default().trim().trim_end_matches('/');
+    let has_port = first.rsplit_once(':').is_some_and(|(_, port)| port.parse::<u16>().is_ok());
+    let last_label = first.rsplit('.').next().unwrap_or_default().to_lowercase();
+    !first.contains('/')
+        && (has_port
+            || value.contains(',')
+            || first.trim_matches(['[', ']']).parse::<IpAddr>().is_ok()
+            || last_label == "localhost"
+            || (first.contains('.') && DOMAINS.contains(&&last_label[..])))
 }
 
 fn origin(call: &Invocation, settings: &Settings) -> Outcome<Option<Origin>> {
@@ -291,9 +351,6 @@ enum Location {
 
 fn location(flags: &Flags, side: &str) -> Outcome<Location> {
     let value = flags.text(side);
-    let has_port = |part: &str| {
-        part.rsplit_once(':').is_some_and(|(_, port)| port.trim().parse::<u16>().is_ok())
-    };
     Ok(match value.split_once("://") {
         _ if value.is_empty() => Location::Missing,
         Some(("http" | "https", rest)) if rest.contains('@') => {
@@ -304,7 +361,7 @@ fn location(flags: &Flags, side: &str) -> Outcome<Location> {
             Location::Cluster(urls.map(String::from).collect())
         }
         Some(_) => Location::Store(value),
-        None if !value.contains('/') && has_port(&value) => {
+        None if looks_like_address(&value) => {
             return usage(format!(
                 "--{side}={value} is ambiguous: write http:// or https:// before a cluster, and ./ \
                  before a file"

@@ -15,16 +15,19 @@ use rusd_ctl::exit::Exit;
 use rusd_gocompat::format_duration;
 use std::time::Duration;
 use tokio::signal::unix::{SignalKind, signal};
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 
-/// Without a freeze, the source must have no write for this long. Kubernetes renews the leases of
-/// its leaders every two seconds.
+/// The source must have no write for this long, also after a freeze, which does not stop root.
+/// Kubernetes renews the leases of its leaders every two seconds.
 const QUIET_PERIOD: Duration = Duration::from_secs(3);
 /// The freeze begins once a round of catching up takes less than this share of the allowed pause.
 const CATCH_UP_SHARE: u32 = 8;
 const MAX_CATCH_UP_ROUNDS: u32 = 20;
 /// This share of the allowed pause is reserved for making the source writable again.
 const UNDO_SHARE: u32 = 8;
+
+/// How long the writers wait for the target to say that the range is still claimed.
+const CLAIM_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// How the writers are stopped.
 pub enum Fence<'a> {
@@ -69,6 +72,7 @@ impl CutOver<'_, '_> {
             Fence::Stopped(revision) => {
                 follower.frozen_at = Some(*revision);
                 self.drain(&mut follower, side, trusts_watch).await?;
+                self.look_again(&mut follower, side).await?;
                 // A pass copies a write without the follower seeing it.
                 let record = &self.target.record;
                 if record.newest_revision > *revision {
@@ -89,9 +93,12 @@ impl CutOver<'_, '_> {
         side.rate.set(None);
         self.target.side.rate.set(None);
 
+        self.target.check_claim().await?;
         let mut interrupted = std::pin::pin!(interruption()?);
-        say("Making the source read-only. If this command is killed, undo that as root with:");
-        freeze.print_undo();
+        if !freeze.is_done() {
+            say("Making the source read-only. If this command is killed, undo that as root with:");
+            freeze.print_undo();
+        }
         let began = Instant::now();
         let limit = self.max_pause - self.max_pause / UNDO_SHARE;
         let too_slow = format!(
@@ -101,7 +108,13 @@ impl CutOver<'_, '_> {
         let frozen = async {
             freeze.apply().await?;
             follower.frozen_at = Some(side.revision().await?);
-            self.drain(&mut follower, side, trusts_watch).await
+            let draining = Instant::now();
+            tokio::try_join!(freeze.verify(), self.drain(&mut follower, side, trusts_watch))?;
+            say(format_args!("The last changes took {} ms.", began.elapsed().as_millis()));
+            // The last round must still fit into the pause.
+            let spare = (limit - 2 * limit / UNDO_SHARE).saturating_sub(began.elapsed());
+            sleep(spare.min(QUIET_PERIOD.saturating_sub(draining.elapsed()))).await;
+            self.look_again(&mut follower, side).await
         };
         let result = tokio::select! {
             result = frozen => result,
@@ -117,13 +130,32 @@ impl CutOver<'_, '_> {
             },
             failed => failed,
         };
-        let Err(stop) = result else {
-            say(format_args!("The last changes took {} ms.", began.elapsed().as_millis()));
-            return Ok(());
+        match result {
+            Ok(()) => Ok(()),
+            Err(stop) => Err(self.thaw(freeze, stop.into()).await),
+        }
+    }
+
+    /// Makes the source writable after a failure, unless another command may have moved the clients
+    /// meanwhile. The result is never a retry, which would pause the writers again unasked.
+    async fn thaw(&self, freeze: &Freeze<'_>, cause: Exit) -> Stop {
+        let asking = timeout(CLAIM_TIMEOUT, self.target.check_claim());
+        let is_lost = match asking.await {
+            Ok(Ok(())) => false,
+            Ok(Err(Stop::Refused(_))) => true,
+            _ => freeze.is_superseded().await,
         };
-        // Whatever the cause was, a retry would pause the writers again without being asked to.
-        let cause = Exit::from(stop);
-        Err(Stop::Failed(match freeze.undo().await {
+        if is_lost {
+            return Stop::Refused(format!(
+                "{cause}.\nThe source stays read-only, because the copy has ended, or another command \
+                 has taken over the range. If the clients are to stay on the source, run the \
+                 command above"
+            ));
+        }
+        Stop::Failed(match freeze.undo().await {
+            Ok(()) if freeze.is_done() => {
+                format!("{cause}.\nThe source stays read-only, as it was before")
+            }
             Ok(()) if freeze.may_be_in_flight() => format!(
                 "{cause}.\nThe source is writable again. Keep the clients there. If a delayed \
                  request makes it read-only once more, run the command above"
@@ -134,7 +166,7 @@ impl CutOver<'_, '_> {
                  the command above",
                 Exit::from(failure)
             ),
-        }))
+        })
     }
 
     async fn drain(
@@ -143,8 +175,6 @@ impl CutOver<'_, '_> {
         source: &Side<'_>,
         trusts_watch: bool,
     ) -> Step {
-        follower.catch_up(self.target, self.leases, source.revision().await?).await?;
-        // A writer that the freeze has missed may show itself meanwhile.
         follower.catch_up(self.target, self.leases, source.revision().await?).await?;
         let revision = self.target.record.revision;
         let target = self.target.side;
@@ -161,11 +191,19 @@ impl CutOver<'_, '_> {
                  target {found}. Repeat the command with --replace"
             )));
         }
-        self.check_floor(revision)
+        Ok(())
+    }
+
+    /// A writer that nothing has stopped may have shown itself since the last changes.
+    async fn look_again(&mut self, follower: &mut Follower<'_>, source: &Side<'_>) -> Step {
+        follower.catch_up(self.target, self.leases, source.revision().await?).await?;
+        self.target.check_guard(None).await?;
+        self.check_floor(self.target.record.revision)
     }
 
     fn check_floor(&self, issued: i64) -> Step {
-        if self.keeps_floor && self.target.record.floor < issued {
+        if self.keeps_floor && self.target.record.floor.min(self.target.record.raised) <= issued + 1
+        {
             return Err(Stop::Retry("the source's revision has caught up".into()));
         }
         Ok(())
@@ -187,15 +225,15 @@ fn interruption() -> Step<impl Future<Output = ()>> {
     })
 }
 
-/// Before 3.5.13, etcd may report progress ahead of events, or drop the events of a slow watch.
+/// Before 3.5.16, etcd may report progress ahead of events, drop the events of a slow watch, or drop
+/// a deletion at the compact revision.
 pub fn has_unreliable_watches(version: &str) -> bool {
-    let numbers: Vec<u32> = version.split(['.', '-']).map_while(|part| part.parse().ok()).collect();
-    numbers.len() >= 3 && numbers[..3] < [3, 5, 13][..]
+    crate::undo::cluster::is_older(version, [3, 5, 16])
 }
 
 #[test]
 fn old_releases_of_etcd_are_recognized() {
-    let versions = ["3.4.37", "3.5.0-rc.1", "3.5.12", "3.5.13", "3.6.0", "3.7.4", ""];
+    let versions = ["3.4.37", "3.5.0-rc.1", "3.5.15", "3.5.16", "3.6.0", "3.7.4", ""];
     assert_eq!(
         versions.map(has_unreliable_watches),
         [true, true, true, false, false, false, false]

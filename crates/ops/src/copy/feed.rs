@@ -2,8 +2,10 @@
 //! the cluster that answers after an outage may have another history.
 
 use super::record::BOOKKEEPING;
-use super::side::Side;
+use super::side::{Side, is_oversized};
 use super::{Step, Stop};
+use crate::undo::cli::KeyRange;
+use crate::undo::cluster::FLOWING_BYTES;
 use futures::channel::mpsc::{Sender, channel};
 use futures::{FutureExt, StreamExt, stream};
 use rusd_client::pb::watch_request::RequestUnion;
@@ -19,6 +21,8 @@ use tokio::time::timeout;
 pub const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// A watch that answers no progress request for this long is given up.
 const STALL_TIMEOUT: Duration = Duration::from_secs(30);
+/// How often progress is requested before a copy, each time beside a read that succeeds.
+const PROGRESS_ATTEMPTS: u32 = 100;
 /// Responses are read ahead up to this size.
 const READ_AHEAD_BYTES: usize = 1 << 20;
 /// The encoding of an operation beyond its key and value, at most.
@@ -37,6 +41,9 @@ pub struct Feed<'a> {
     pub complete: i64,
     /// How long the caller has waited since the last response.
     waited: Duration,
+    /// The bytes that the client had received when that wait began.
+    received: u64,
+    has_reported_progress: bool,
 }
 
 impl<'a> Feed<'a> {
@@ -47,9 +54,10 @@ impl<'a> Feed<'a> {
             range_end: side.keys.end.clone(),
             // Not the next revision: etcd reports no progress for a watch in the future, and old
             // releases drop a deletion at the compact revision.
-            start_revision: after,
+            start_revision: after + i64::from(side.has_overflowed.get()),
             prev_kv,
-            fragment: true,
+            // etcd takes quadratic time to cut a response into fragments.
+            fragment: !side.is_etcd().await?,
             ..WatchCreateRequest::default()
         });
         let (requests, later) = channel(1);
@@ -66,6 +74,8 @@ impl<'a> Feed<'a> {
             bytes: 0,
             complete: after,
             waited: Duration::ZERO,
+            received: 0,
+            has_reported_progress: false,
         })
     }
 
@@ -98,6 +108,12 @@ impl<'a> Feed<'a> {
             Ok(response) => self.accept(response)?,
             Err(_) => self.waited += limit,
         }
+        // On a slow link, one response may take longer than the timeout.
+        let received = self.side.cluster.client.received_bytes();
+        let is_in_future = self.side.has_overflowed.get() && self.side.highest_seen() <= self.after;
+        if self.waited.is_zero() || is_in_future || received - self.received > 2 * FLOWING_BYTES {
+            (self.waited, self.received) = (Duration::ZERO, received);
+        }
         if self.waited > STALL_TIMEOUT {
             self.responses.abandon();
             return Err(self.side.stop(RpcError::new(Code::Unavailable, "its watch is silent")));
@@ -125,9 +141,14 @@ impl<'a> Feed<'a> {
             Ok(Some(response)) if response.canceled => return Err(ended(&response.cancel_reason)),
             Ok(Some(response)) => response,
             Ok(None) => return Err(ended("the stream was closed")),
+            Err(failure) if is_oversized(&failure) => {
+                self.side.has_overflowed.set(true);
+                return Err(Stop::Compacted);
+            }
             Err(failure) => return Err(ended(&failure.reason())),
         };
         self.waited = Duration::ZERO;
+        self.has_reported_progress |= response.events.is_empty() && !response.created;
         self.is_created |= response.created;
         let complete = match response.events.last().map(revision) {
             // The rest of that revision may be in the next fragment.
@@ -146,6 +167,32 @@ impl<'a> Feed<'a> {
         }
         Ok(())
     }
+}
+
+/// Refuses an endpoint that serves reads, but answers no request for a watch's progress.
+pub async fn check_progress(side: &Side<'_>) -> Step {
+    // rusd's proxy passes these requests on, and etcd's offers none of rusd's calls.
+    if !side.is_etcd().await? {
+        return Ok(());
+    }
+    let one_key =
+        KeyRange { key: side.keys.key.clone(), end: Vec::new(), described: String::new() };
+    let side = side.over(&one_key);
+    let mut feed = Feed::open(&side, side.revision().await?, false).await?;
+    for _ in 0..PROGRESS_ATTEMPTS {
+        feed.request_progress();
+        feed.receive(5 * POLL_INTERVAL).await?;
+        if feed.has_reported_progress {
+            return Ok(());
+        }
+        while feed.pop().is_some() {}
+        side.revision().await?;
+    }
+    Err(Stop::Failed(format!(
+        "{} does not report the progress of a watch, so the copy could not prove that it is \
+         current. If that is `etcd grpc-proxy`, give the members' own addresses",
+        side.address()
+    )))
 }
 
 pub fn revision(event: &Event) -> i64 {

@@ -1,6 +1,8 @@
 //! `--to=FILE`: writes the range as a snapshot. Its keys keep their revisions and leases.
 
 use super::pairs::Pairs;
+use super::record::real_ttl;
+use super::side::each;
 use super::source::Source;
 use super::{BackupFiles, LeaseTtls, Step, Stop, counted, say};
 use crate::undo::cli::KeyRange;
@@ -8,6 +10,7 @@ use crate::undo::progress::Progress;
 use crate::undo::{ArchiveFailure, BackupKey};
 use rusd_client::pb::KeyValue;
 use rusd_gocompat::iec_bytes;
+use std::collections::BTreeSet;
 use std::path::Path;
 
 pub async fn write(
@@ -19,6 +22,7 @@ pub async fn write(
 ) -> Step {
     let failed =
         |error: ArchiveFailure| Stop::Failed(format!("cannot write {}: {error}", path.display()));
+    source.connect().await?;
     let revision = source.revision().await?;
     let count = source.count(revision).await?;
     say(format_args!("Copy of {}", keys.described));
@@ -33,18 +37,16 @@ pub async fn write(
     }
     let mut writer = files.create(path).map_err(failed)?;
     let mut pairs = Pairs::new(source, revision, None, &keys.key)?;
-    let mut leases = LeaseTtls::new();
+    let mut leases = BTreeSet::new();
     let mut progress = Progress::new("read");
     let mut written = 0;
-    while let batch = pairs.next_batch(0).await?
+    while let batch = pairs.next_batch(|_| true).await?
         && !batch.is_empty()
     {
         progress.step(batch.len() as u64);
         for kv in batch.into_iter().filter_map(|(kv, _)| kv) {
             let KeyValue { key, value, create_revision, mod_revision, version, lease } = kv;
-            if lease != 0 && !leases.contains_key(&lease) {
-                leases.insert(lease, source.lease_ttl(lease).await?);
-            }
+            leases.extend((lease != 0).then_some(lease));
             let key = BackupKey { key, value, create_revision, mod_revision, version, lease };
             writer.add(key).map_err(failed)?;
             written += 1;
@@ -53,6 +55,9 @@ pub async fn write(
     if written != count {
         return Err(Stop::Failed(format!("the source has {count} keys, but listed {written}")));
     }
+    // This needs no history, so a compaction cannot make it begin again.
+    let ttls = each(leases, async |id| Ok((id, real_ttl(source.lease_ttl(id).await?)))).await?;
+    let leases = LeaseTtls::from_iter(ttls);
     let size = iec_bytes(writer.finish(revision, &leases).map_err(failed)?);
     let leases = counted(leases.len(), "lease");
     say(format_args!(

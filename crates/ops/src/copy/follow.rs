@@ -33,6 +33,8 @@ pub struct Follower<'a> {
     feed: Feed<'a>,
     /// A client's write after this revision is an error.
     pub frozen_at: Option<i64>,
+    /// Whether [`Self::run`] returns before it applies a change.
+    pub ends_at_first_change: bool,
     /// The keys that were written or deleted.
     pub written: u64,
 }
@@ -47,7 +49,7 @@ impl<'a> Follower<'a> {
         assert!(target.record.is_exact, "changes are applied only to a complete copy");
         let side = source.live().expect("the flags allow only a cluster");
         let feed = Feed::open(side, target.record.revision, will_freeze).await?;
-        Ok(Self { source, side, feed, frozen_at: None, written: 0 })
+        Ok(Self { source, side, feed, frozen_at: None, ends_at_first_change: false, written: 0 })
     }
 
     /// Applies all changes up to a revision of the source, or more.
@@ -88,6 +90,10 @@ impl<'a> Follower<'a> {
                 target.check_guard(None).await?;
             }
             self.step(target, leases, SAMPLE_INTERVAL).await?;
+            if self.ends_at_first_change && !self.feed.events().is_empty() {
+                return Ok(());
+            }
+            target.trim_history().await?;
             let record = &mut target.record;
             while let Some((_, time_ms)) = samples.pop_front_if(|it| it.0 <= record.revision) {
                 record.time_ms = time_ms;
@@ -115,7 +121,8 @@ impl<'a> Follower<'a> {
         if ready(&self.feed) == 0 {
             self.feed.receive(wait).await?;
         }
-        let events = Vec::from_iter((0..ready(&self.feed)).map_while(|_| self.feed.pop()));
+        let count = if self.ends_at_first_change { 0 } else { ready(&self.feed) };
+        let events = Vec::from_iter((0..count).map_while(|_| self.feed.pop()));
         let last = events.last().map(revision);
         let mut changes = BTreeMap::new();
         for event in events {

@@ -1,15 +1,11 @@
 //! Makes roles read-only on the source. Permissions are checked when a write is applied, so no
 //! write of their users follows the change in the log.
 
+use super::access::{self, Access, has_root, is_inside, may_write};
 use super::side::Side;
 use super::{RETRY_DELAY, Step, Stop, say};
 use rusd_client::pb::authpb::{Permission, permission::Type};
-use rusd_client::pb::{
-    AuthRoleGetRequest, AuthRoleGetResponse, AuthRoleGrantPermissionRequest,
-    AuthRoleGrantPermissionResponse, AuthRoleListRequest, AuthRoleListResponse, AuthStatusRequest,
-    AuthStatusResponse, AuthUserGetRequest, AuthUserGetResponse, AuthUserListRequest,
-    AuthUserListResponse,
-};
+use rusd_client::pb::{AuthRoleGrantPermissionRequest, AuthRoleGrantPermissionResponse};
 use rusd_ctl::client::{User, method, prefix_end};
 use rusd_ctl::settings::Settings;
 use rusd_gocompat::{quote, shell_quote};
@@ -23,143 +19,92 @@ const UNDO_TIMEOUT: Duration = Duration::from_secs(30);
 /// The permissions to take away.
 pub struct Freeze<'a> {
     side: &'a Side<'a>,
-    roles: &'a [String],
-    /// Each with its role.
-    writable: Vec<(String, Permission)>,
-    /// The other roles that may write to the range, apart from root.
-    pub others: Vec<String>,
-    /// Whether one of the roles has a permission that is read-only already.
-    pub has_read_only: bool,
+    /// The roles' permissions within the range, each with its role.
+    permissions: Vec<(String, Permission)>,
     /// Whether a request to freeze has had no response.
     is_unanswered: Cell<bool>,
+    /// The source's auth revision after the freeze.
+    frozen_at: Cell<Option<u64>>,
 }
 
 impl<'a> Freeze<'a> {
-    /// Checks that the roles can be frozen without affecting other keys. It changes nothing.
-    pub async fn plan(side: &'a Side<'a>, roles: &'a [String]) -> Step<Self> {
-        let mut freeze = Self {
-            side,
-            roles,
-            writable: Vec::new(),
-            others: Vec::new(),
-            has_read_only: false,
-            is_unanswered: Cell::new(false),
-        };
-        if roles.is_empty() {
-            return Ok(freeze);
-        }
-        let status: AuthStatusResponse =
-            side.call(method::AUTH_STATUS.idempotent(), &AuthStatusRequest {}).await?;
-        if !status.enabled {
-            return Err(Stop::Failed(
-                "authentication is off on the source, so a role stops nobody. Stop the writers, \
-                 and omit --freeze-role"
-                    .into(),
-            ));
-        }
+    /// Checks that freezing the roles stops all ordinary writers, and affects no other keys. It
+    /// changes nothing.
+    pub fn plan(side: &'a Side<'a>, access: &Access, roles: &[String]) -> Step<Self> {
+        let mut permissions = Vec::new();
         for role in roles {
-            if role == "root" {
-                return Err(Stop::Failed("the role root cannot be made read-only".into()));
-            }
-            let permissions = freeze.overlapping(role).await?;
-            if permissions.is_empty() {
-                let keys = &side.keys.described;
-                return Err(Stop::Failed(format!(
-                    "the role {} has no access to {keys}",
-                    quote(role)
-                )));
-            }
-            freeze.has_read_only |= !permissions.iter().all(may_write);
-            for permission in permissions.into_iter().filter(may_write) {
-                freeze.check(role, &permission)?;
-                freeze.writable.push((role.clone(), permission));
-            }
+            let own = access.roles.get(role).map_or(&[][..], Vec::as_slice);
+            let users = || {
+                access.users.iter().filter(|(name, roles)| *name != "root" && roles.contains(role))
+            };
+            let unfit = |permission: &&Permission| match permission.perm_type() {
+                Type::Read => false,
+                Type::Write => true,
+                Type::Readwrite => !is_inside(permission, side.keys),
+            };
+            let problem = if role == "root" {
+                "cannot be made read-only".into()
+            } else if own.is_empty() {
+                format!("has no access to {}", side.keys.described)
+            } else if let Some(permission) = own.iter().find(unfit) {
+                let fault = match is_inside(permission, side.keys) {
+                    true => "is for writing only, and freezing it would allow reads",
+                    false => "also lets it write keys that are not copied",
+                };
+                format!("has a permission for {} that {fault}", quote(&permission.key))
+            } else if let Some((user, _)) = users().find(|(_, roles)| has_root(roles)) {
+                format!("would not stop the user {}, who also has the role root", quote(user))
+            } else if users().next().is_none() {
+                "has no user, so freezing it stops nobody".into()
+            } else {
+                permissions.extend(own.iter().map(|permission| (role.clone(), permission.clone())));
+                continue;
+            };
+            return Err(Stop::Failed(format!(
+                "the role {} {problem}. Change that, or stop the writers and omit --freeze-role",
+                quote(role)
+            )));
         }
-        let all: AuthRoleListResponse =
-            side.call(method::ROLE_LIST, &AuthRoleListRequest {}).await?;
-        for role in all.roles.into_iter().filter(|role| role != "root" && !roles.contains(role)) {
-            if freeze.overlapping(&role).await?.iter().any(may_write) {
-                freeze.others.push(role);
-            }
-        }
-        freeze.check_users().await.map(|()| freeze)
+        check_writers(access, roles)?;
+        Ok(Self { side, permissions, is_unanswered: Cell::new(false), frozen_at: Cell::new(None) })
     }
 
-    /// A user who is also root would go on writing.
-    async fn check_users(&self) -> Step {
-        let all: AuthUserListResponse =
-            self.side.call(method::USER_LIST, &AuthUserListRequest {}).await?;
-        for name in all.users.into_iter().filter(|name| name != "root") {
-            let request = AuthUserGetRequest { name };
-            let AuthUserGetResponse { roles, .. } =
-                self.side.call(method::USER_GET, &request).await?;
-            if roles.iter().any(|role| role == "root")
-                && roles.iter().any(|role| self.roles.contains(role))
-            {
-                return Err(Stop::Failed(format!(
-                    "the user {} also has the role root, so the freeze would not stop it. Revoke \
-                     one of its roles",
-                    quote(&request.name)
-                )));
-            }
-        }
-        Ok(())
+    fn writable(&self) -> impl Iterator<Item = &(String, Permission)> {
+        self.permissions.iter().filter(|(_, permission)| may_write(permission))
     }
 
-    fn check(&self, role: &str, permission: &Permission) -> Step {
-        let keys = self.side.keys;
-        let ends_inside = match &permission.range_end[..] {
-            [] => true,
-            _ if keys.end == [0] => true,
-            end => end != [0] && end <= &keys.end[..],
-        };
-        let is_inside = (keys.key == [0] || keys.contains(&permission.key)) && ends_inside;
-        let problem = match permission.perm_type() {
-            _ if !is_inside => "also lets it write keys that are not copied",
-            Type::Write => "is for writing only, and freezing it would allow reads",
-            _ => return Ok(()),
-        };
-        Err(Stop::Failed(format!(
-            "the permission of the role {} for {} {problem}. Change the permission, or stop the \
-             writers and omit --freeze-role",
-            quote(role),
-            quote(&permission.key)
-        )))
-    }
-
-    /// A role's permissions that cover any key of the range.
-    async fn overlapping(&self, role: &str) -> Step<Vec<Permission>> {
-        let request = AuthRoleGetRequest { role: role.into() };
-        let mut found: AuthRoleGetResponse = self.side.call(method::ROLE_GET, &request).await?;
-        let keys = self.side.keys;
-        found.perm.retain(|it| {
-            keys.contains(&it.key)
-                || (it.key < keys.key && (it.range_end == [0] || it.range_end > keys.key))
-        });
-        Ok(found.perm)
-    }
-
-    /// Whether there is nothing to take away. Then only the operator can have stopped the writers.
-    pub fn is_empty(&self) -> bool {
-        self.writable.is_empty()
+    /// Whether the roles are read-only already, as after a cut-over that was killed.
+    pub fn is_done(&self) -> bool {
+        self.writable().next().is_none()
     }
 
     pub async fn apply(&self) -> Step {
         // A grant is not repeated. That could leave the first one in flight, to be applied after
         // the source is writable again.
         self.is_unanswered.set(true);
-        for (role, permission) in &self.writable {
+        // Granting what a role has already still changes the auth revision. An earlier cut-over
+        // that wakes up sees that, and leaves the source read-only.
+        for (role, permission) in
+            self.writable().chain(self.permissions.first().filter(|_| self.is_done()))
+        {
             self.grant(role, Permission { perm_type: Type::Read.into(), ..permission.clone() })
                 .await?;
         }
         self.is_unanswered.set(false);
-        // etcd adds a permission instead of replacing it if the role has another with that key.
-        for role in self.roles {
-            if self.overlapping(role).await?.iter().any(may_write) {
-                return Err(Stop::Failed(format!("the role {} can still write", quote(role))));
-            }
-        }
         Ok(())
+    }
+
+    /// Checks that no ordinary user can write. Permissions may have changed since the plan. And
+    /// etcd adds a permission instead of replacing it if the role has another with that key.
+    pub async fn verify(&self) -> Step {
+        self.frozen_at.set(Some(access::status(self.side).await?.auth_revision));
+        check_writers(&Access::read(self.side).await?.ok_or_else(without_authentication)?, &[])
+    }
+
+    /// Whether users or roles are known to have changed since the freeze.
+    pub async fn is_superseded(&self) -> bool {
+        let Some(own) = self.frozen_at.get() else { return false };
+        access::status(self.side).await.is_ok_and(|status| status.auth_revision != own)
     }
 
     pub fn may_be_in_flight(&self) -> bool {
@@ -170,7 +115,7 @@ impl<'a> Freeze<'a> {
     pub async fn undo(&self) -> Step {
         let deadline = Instant::now() + UNDO_TIMEOUT;
         let mut result = Ok(());
-        for (role, permission) in &self.writable {
+        for (role, permission) in self.writable() {
             let granted = loop {
                 match self.grant(role, permission.clone()).await {
                     Err(Stop::Retry(_)) if Instant::now() < deadline => sleep(RETRY_DELAY).await,
@@ -219,10 +164,27 @@ impl<'a> Freeze<'a> {
                 "{variables} etcdctl role grant-permission{flag} -- {role} readwrite {key}{end}"
             )
         };
-        say(format_args!("  {}", Vec::from_iter(self.writable.iter().map(command)).join(" && ")));
+        say(format_args!("  {}", Vec::from_iter(self.writable().map(command)).join(" && ")));
     }
 }
 
-fn may_write(permission: &Permission) -> bool {
-    permission.perm_type() != Type::Read
+/// Fails if an ordinary user can write through a role that will not be frozen.
+fn check_writers(access: &Access, frozen: &[String]) -> Step {
+    let Some((user, role, _)) = access.writers().find(|(_, role, _)| !frozen.contains(role)) else {
+        return Ok(());
+    };
+    Err(Stop::Failed(format!(
+        "the user {} could go on writing to the source, through the role {}. Name that role in \
+         --freeze-role, or revoke it",
+        quote(user),
+        quote(role)
+    )))
+}
+
+pub fn without_authentication() -> Stop {
+    Stop::Failed(
+        "authentication is off on the source, so a role stops nobody. Stop the writers, and omit \
+         --freeze-role"
+            .into(),
+    )
 }

@@ -9,12 +9,12 @@
 //! Grants and revocations cannot be part of a transaction. So each is first written to the lease's
 //! [`Entry`], and a stand-in's ID is never used again. Then a late revocation deletes no key.
 
-use super::record::STAND_IN_TTL_SECS;
-use super::side::{Lease, Side};
+use super::record::{BOOKKEEPING, STAND_IN_TTL_SECS, real_ttl};
+use super::side::{CONCURRENT_REQUESTS, Lease, Side, each};
 use super::source::Source;
 use super::target::{Target, delete, put, touch};
 use super::{Step, Stop};
-use futures::{StreamExt, TryStreamExt, stream};
+use futures::{StreamExt, stream};
 use prost::Message;
 use rusd_client::pb::{
     LeaseGrantRequest, LeaseGrantResponse, LeaseKeepAliveRequest, LeaseKeepAliveResponse,
@@ -24,15 +24,14 @@ use rusd_ctl::client::{Client, LEASE_NOT_FOUND, method};
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::ops::Bound;
 use std::time::Duration;
-use tokio::sync::mpsc;
+use tokio::sync::{Mutex, mpsc};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 
 /// etcd's limit.
 const MAX_TTL_SECS: i64 = 9_000_000_000;
-/// Leases that are handled together, and requests that are in flight for them.
+/// Leases that are handled together.
 const CHUNK_LEASES: usize = 100;
-const CONCURRENT_REQUESTS: usize = 32;
 /// How often the real leases are checked for renewal. The shortest TTL is two seconds.
 const RENEWAL_INTERVAL: Duration = Duration::from_millis(200);
 const RENEWAL_TIMEOUT: Duration = Duration::from_secs(10);
@@ -51,6 +50,16 @@ struct Entry {
     /// A stand-in without keys, which may not be revoked yet.
     #[prost(int64, tag = "5")]
     retired: i64,
+    /// If the source's lease is a stand-in itself: the ID that its owner knows.
+    #[prost(int64, tag = "6")]
+    original: i64,
+}
+
+impl Entry {
+    /// The ID that the lease's owner renews.
+    fn known_id(&self) -> i64 {
+        if self.original == 0 { self.source } else { self.original }
+    }
 }
 
 /// The leases of a copy.
@@ -70,6 +79,8 @@ pub struct Leases<'a> {
     /// Where the search for unused stand-ins continues, and how many it owes.
     swept_up_to: Option<i64>,
     sweep_debt: usize,
+    /// What the stand-ins of a source stand for, if that is a standby.
+    originals: Mutex<BTreeMap<i64, i64>>,
 }
 
 impl<'a> Leases<'a> {
@@ -96,6 +107,7 @@ impl<'a> Leases<'a> {
             renewer: None,
             swept_up_to: None,
             sweep_debt: 0,
+            originals: Mutex::default(),
         })
     }
 
@@ -151,8 +163,13 @@ impl<'a> Leases<'a> {
     async fn choose(&self, source: Option<&Source<'_>>, id: i64) -> Step<Entry> {
         let mut entry = Entry { source: id, ..self.entries.get(&id).copied().unwrap_or_default() };
         if let Some(source) = source {
-            entry.ttl_secs = source.lease_ttl(id).await?;
+            let granted_secs = source.lease_ttl(id).await?;
+            entry.ttl_secs = real_ttl(granted_secs);
+            if let Some(side) = source.live().filter(|_| granted_secs != entry.ttl_secs) {
+                entry.original = self.original(side, id).await?;
+            }
         }
+        let id = entry.known_id();
         if !self.is_real && entry.stand_in == 0 {
             entry.stand_in = random_id();
         }
@@ -166,6 +183,52 @@ impl<'a> Leases<'a> {
             entry.real = if is_usable { id } else { random_id() };
         }
         Ok(entry)
+    }
+
+    /// Looks up a stand-in of the source in the bookkeeping there. Returns 0 if it is not listed.
+    async fn original(&self, source: &Side<'_>, stand_in: i64) -> Step<i64> {
+        let mut originals = self.originals.lock().await;
+        if !originals.contains_key(&stand_in) {
+            *originals = BTreeMap::from([(stand_in, 0)]);
+            for kv in source.read_bookkeeping(&[BOOKKEEPING, b"work/"].concat()).await? {
+                originals.extend(
+                    Entry::decode(&kv.value[..]).map(|entry| (entry.stand_in, entry.known_id())),
+                );
+            }
+        }
+        Ok(originals[&stand_in])
+    }
+
+    /// Recognizes the leases that a tenant has left on the target when it moved away. They have
+    /// the source's ID and TTL, and keys in the range. Their owners will renew them by that ID.
+    pub async fn adopt(&mut self, source: &Source<'_>, target: &mut Target<'_>) -> Step {
+        let is_replacing = target.record.revision == 0 && !target.was_empty;
+        let Some(side) = source.live().filter(|_| is_replacing) else { return Ok(()) };
+        let list = async |side: &Side<'_>| {
+            let all = side
+                .ask::<LeaseLeasesResponse>(method::LEASE_LEASES, &LeaseLeasesRequest {})
+                .await?;
+            Ok::<_, Stop>(BTreeSet::from_iter(
+                all.unwrap_or_default().leases.iter().map(|lease| lease.id),
+            ))
+        };
+        let (theirs, ours) = tokio::try_join!(list(side), list(self.side))?;
+        let new = theirs.intersection(&ours).copied().filter(|id| !self.entries.contains_key(id));
+        let adopted = each(new, async |id| {
+            let (ttl_secs, lease) =
+                tokio::try_join!(source.lease_ttl(id), self.side.lease(id, true))?;
+            let keys = lease.filter(|lease| lease.ttl == ttl_secs).and_then(|lease| lease.keys);
+            let is_own = keys.unwrap_or_default().iter().any(|key| self.side.keys.contains(key));
+            Ok(is_own.then_some(Entry { source: id, ttl_secs, real: id, ..Entry::default() }))
+        });
+        let adopted = Vec::from_iter(adopted.await?.into_iter().flatten());
+        self.store(target, &adopted).await
+    }
+
+    /// Revokes all stand-ins, after their keys are deleted.
+    pub async fn retire_all(&mut self, target: &mut Target<'_>) -> Step {
+        let ids = Vec::from_iter(self.entries.keys().copied());
+        self.retire(target, ids.into_iter()).await
     }
 
     async fn store(&mut self, target: &mut Target<'_>, entries: &[Entry]) -> Step {
@@ -291,20 +354,12 @@ impl<'a> Leases<'a> {
     /// The number of real leases, and how many of them have another ID than at the source.
     pub fn real_counts(&self) -> (usize, usize) {
         let real = || self.entries.values().filter(|entry| entry.real != 0);
-        (real().count(), real().filter(|entry| entry.real != entry.source).count())
+        (real().count(), real().filter(|entry| entry.real != entry.known_id()).count())
     }
 }
 
 fn random_id() -> i64 {
     rand::random_range(1..i64::MAX)
-}
-
-/// Sends a request for each item, several at a time, and returns the results in order.
-async fn each<I, T, F: Future<Output = Step<T>>>(
-    items: impl IntoIterator<Item = I>,
-    request: impl FnMut(I) -> F,
-) -> Step<Vec<T>> {
-    stream::iter(items).map(request).buffered(CONCURRENT_REQUESTS).try_collect().await
 }
 
 /// Returns false if the lease exists already.

@@ -1,13 +1,6 @@
 //! `rusd copy`: copies a key range between clusters, or between a cluster and a backup. It uses
 //! only the client API, so either side may be etcd, and no fault here can stop a cluster.
 //!
-//! ```text
-//! plan -> claim -> raise -> sync -+-> compare -> real leases -> finish                 a copy
-//!           ^                     +-> compare -> real leases -> freeze -> finish       --cut-over
-//!           |                     +-> apply changes for ever                           --follow
-//!           '-- after an outage or a compaction: check that the source is still the same
-//! ```
-//!
 //! The copier keeps no state of its own. Each transaction on the target also writes a *record* of
 //! how far the copy has come. So there is one way to recover from every fault: read the record, and
 //! continue from there.
@@ -15,7 +8,8 @@
 //! | file | contents |
 //! |---|---|
 //! | `cli.rs` | the flags |
-//! | `run.rs` | the steps above, and the retries |
+//! | `run.rs` | the commands, and their retries |
+//! | `machine.rs`, `steps.rs` | chooses the next step, and performs it |
 //! | `plan.rs` | what the operator sees and confirms before anything is written |
 //! | `side.rs`, `feed.rs` | requests to one cluster, and its stream of changes |
 //! | `source.rs` | a cluster or a backup to read from |
@@ -26,9 +20,11 @@
 //! | `lineage.rs` | notices a source that was restored or replaced |
 //! | `leases.rs` | holds leased keys while the copy lasts |
 //! | `revisions.rs` | keeps the target's revisions above the source's |
-//! | `cut_over.rs`, `freeze.rs` | stops the writers, and applies the last changes |
+//! | `space.rs` | stays within the quota, and compacts a standby |
+//! | `cut_over.rs`, `freeze.rs`, `access.rs` | stops the writers, and applies the last changes |
 //! | `file.rs` | `--to=FILE` |
 
+mod access;
 mod cli;
 mod cut_over;
 mod feed;
@@ -38,6 +34,7 @@ mod freeze;
 mod guard;
 mod leases;
 mod lineage;
+mod machine;
 mod metrics;
 mod pairs;
 mod plan;
@@ -46,10 +43,13 @@ mod revisions;
 mod run;
 mod side;
 mod source;
+mod space;
+mod steps;
 mod sync;
 mod target;
 
 use crate::undo::{ArchiveFailure, ArchiveTarget, Backup, BackupKey, RecordsLocation};
+pub(crate) use record::{BOOKKEEPING, RECORDS, describe_record, standby_prefix};
 use rusd_ctl::exit::{Exit, FAILED};
 use rusd_ctl::native::NativeCommand;
 use std::collections::HashMap;
@@ -110,8 +110,10 @@ pub trait SnapshotWriter {
 enum Stop {
     /// The cause may go away, so the copy continues from its record.
     Retry(String),
-    /// History that the step needed is gone. The copy continues in the same way.
+    /// History that the step needed is gone, or too large to receive. A pass replaces it.
     Compacted,
+    /// The target has no room. A follower waits for some.
+    Full(String),
     /// Going on could destroy data.
     Refused(String),
     /// Any other error.
@@ -124,7 +126,9 @@ type Step<T = ()> = Result<T, Stop>;
 impl From<Stop> for Exit {
     fn from(stop: Stop) -> Self {
         match stop {
-            Stop::Retry(message) | Stop::Failed(message) => Self::Error(FAILED, message),
+            Stop::Retry(message) | Stop::Full(message) | Stop::Failed(message) => {
+                Self::Error(FAILED, message)
+            }
             Stop::Compacted => Self::Error(FAILED, "history was compacted meanwhile".into()),
             Stop::Refused(message) => Self::Error(REFUSED, message),
         }

@@ -11,7 +11,7 @@ use std::cmp::Ordering;
 use std::collections::VecDeque;
 
 /// The first and the largest number of keys whose values are read at once.
-const FIRST_BATCH_KEYS: usize = 8;
+const FIRST_BATCH_KEYS: usize = 2;
 const MAX_BATCH_KEYS: usize = 128;
 /// The number is adapted so that a batch has about this size.
 const BATCH_BYTES: usize = 2 << 20;
@@ -50,7 +50,7 @@ impl<'a> Pairs<'a> {
     }
 
     /// The next pair, without the values of a cluster.
-    pub async fn next(&mut self) -> Step<Option<Pair>> {
+    async fn next(&mut self) -> Step<Option<Pair>> {
         let (wanted, found) = &mut self.heads;
         if wanted.is_none() {
             *wanted = self.source_keys.next().await?;
@@ -67,13 +67,12 @@ impl<'a> Pairs<'a> {
         Ok(Some((wanted.take_if(|_| order.is_le()), found.take_if(|_| order.is_ge()))))
     }
 
-    /// The next pairs with their values; none at the end. A key that both sides have is skipped if
-    /// the source has not changed it after the revision `since`.
-    pub async fn next_batch(&mut self, since: i64) -> Step<Vec<Pair>> {
+    /// The next pairs that are needed, with their values; none at the end.
+    pub async fn next_batch(&mut self, is_needed: impl Fn(&Pair) -> bool) -> Step<Vec<Pair>> {
         let mut bytes: usize = self.pending.iter().map(pair_bytes).sum();
         while self.pending.len() < self.batch_keys && bytes < BATCH_BYTES {
             match self.next().await? {
-                Some((Some(wanted), Some(_))) if wanted.mod_revision <= since => {}
+                Some(pair) if !is_needed(&pair) => {}
                 Some(pair) => {
                     bytes += pair_bytes(&pair);
                     self.pending.push_back(pair);

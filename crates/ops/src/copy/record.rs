@@ -9,6 +9,7 @@
 //! | `work/ID/padding` | nothing. It is written to use up revisions: see `revisions.rs`. |
 
 use super::{Step, Stop};
+use crate::undo::cli::KeyRange;
 use chrono::{DateTime, SecondsFormat};
 use prost::Message;
 use rusd_client::pb::KeyValue;
@@ -68,6 +69,24 @@ pub struct Record {
     pub log_index: u64,
     #[prost(int64, tag = "15")]
     pub log_revision: i64,
+    /// The target's revision after the last raise. The range is compacted there.
+    #[prost(int64, tag = "16")]
+    pub raised: i64,
+    /// Whether that compaction is left to the operator.
+    #[prost(bool, tag = "17")]
+    pub needs_compaction: bool,
+    /// The incarnation of a source that is rusd, or 0.
+    #[prost(fixed64, tag = "18")]
+    pub incarnation: u64,
+    /// The highest revision that was seen in another history of the source.
+    #[prost(int64, tag = "19")]
+    pub other_issued: i64,
+    /// The size of the largest value that was copied.
+    #[prost(uint64, tag = "20")]
+    pub largest_bytes: u64,
+    /// If the source is a standby itself: the IDs of the clusters that its keys came through.
+    #[prost(fixed64, repeated, tag = "21")]
+    pub upstream: Vec<u64>,
 }
 
 impl Record {
@@ -82,8 +101,25 @@ impl Record {
         [BOOKKEEPING, format!("work/{:016x}/", self.id).as_bytes()].concat()
     }
 
+    /// Whether the source is a cluster. A backup may be restored into a range that clients use.
+    pub fn is_standby(&self) -> bool {
+        self.source_id != 0
+    }
+
+    /// The highest revision that a client may know from the source.
+    pub fn highest(&self) -> i64 {
+        self.issued.max(self.other_issued)
+    }
+
+    /// Whether this version of a source's key has been copied.
+    pub fn covers(&self, kv: &KeyValue) -> bool {
+        kv.mod_revision <= self.revision
+            || (kv.key < self.pass_key && kv.mod_revision <= self.pass_revision)
+    }
+
     /// Notes a put that is being copied.
     pub fn note_put(&mut self, kv: &KeyValue) {
+        self.largest_bytes = self.largest_bytes.max(kv.value.len() as u64);
         self.issued = self.issued.max(kv.mod_revision);
         if kv.mod_revision > self.newest_revision {
             self.newest_key.clone_from(&kv.key);
@@ -103,6 +139,22 @@ impl Record {
             ),
         }
     }
+}
+
+/// The prefix that a key below [`RECORDS`] describes, unless clients may be using that range.
+pub fn standby_prefix(kv: &KeyValue) -> Option<&[u8]> {
+    let record = Record::read(kv).ok()?;
+    kv.key.strip_prefix(RECORDS).filter(|_| record.is_standby() && record.foreign_key.is_empty())
+}
+
+/// What `rusd status` says of a key below [`RECORDS`].
+pub fn describe_record(kv: &KeyValue) -> Option<String> {
+    let keys = KeyRange::prefixed(kv.key.strip_prefix(RECORDS)?).described;
+    Some(format!(
+        "This cluster is the target of `rusd copy` for {keys}, and has {}. Clients must not write \
+         there until --cut-over, --promote or --abandon ends the copy.",
+        Record::read(kv).ok()?.state()
+    ))
 }
 
 pub fn record_key(prefix: &[u8]) -> Vec<u8> {

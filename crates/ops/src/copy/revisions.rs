@@ -3,19 +3,18 @@
 //! The target's revision is raised before the first key is written, with a margin because the
 //! source goes on. If the source has used up the margin by the end of the copy, the target is
 //! raised again, and the older keys are rewritten. A standby waits with that until it is needed.
-//! Otherwise two sites that are standbys for each other would raise each other for ever.
 
-use super::Step;
 use super::record::Record;
 use super::side::Side;
 use super::target::{Target, touch};
-use crate::raise::MAX_WRITTEN_GAP;
+use super::{Step, space};
+use crate::raise::{MAX_WRITTEN_GAP, Raising};
 use rusd_ctl::print::stderr_line;
 use std::time::Duration;
 
 /// The margin counts as used up when less than this is left.
 pub const MIN_MARGIN: i64 = 1000;
-/// Keys that are rewritten in one transaction. Their values may be large.
+/// Keys that are rewritten in one transaction, at most.
 const TOUCHED_KEYS: usize = 100;
 /// How often a standby on etcd catches up with the source's revision.
 const KEEP_UP_INTERVAL: Duration = Duration::from_secs(1);
@@ -24,26 +23,42 @@ pub fn padding_key(record: &Record) -> Vec<u8> {
     [&record.work_prefix()[..], b"padding"].concat()
 }
 
-/// Gives every key of the target a revision well above `issued`, and records the lowest. Returns
-/// false if that is impossible, and allowed to be.
-pub async fn lift(
-    target: &mut Target<'_>,
-    issued: i64,
-    margin: i64,
-    allows_lower: bool,
-) -> Step<bool> {
-    let side = target.side;
-    // Half of the margin is enough, so that a repeated call does not rewrite everything again.
-    let threshold = issued.saturating_add(margin / 2);
+/// Raises the target's revision well above the source's, and compacts the range there. Returns
+/// false if the raise is impossible, and allowed to be.
+pub async fn raise(target: &mut Target<'_>, margin: i64, allows_lower: bool) -> Step<bool> {
+    // These calls are not fenced, so this first shows that the range is still claimed.
+    target.commit(Vec::new()).await?;
+    let (side, issued) = (target.side, target.record.highest());
     let current = side.revision().await?;
-    if current <= threshold {
-        let key = padding_key(&target.record);
-        let raised =
-            side.raiser().raise((current, issued.saturating_add(margin)), &key, allows_lower);
-        if !raised.await.map_err(|error| side.stop_raising(error))? {
-            return Ok(false);
-        }
+    let gap = issued.saturating_add(margin) - current;
+    if side.raising().await? != Raising::ByCall && (1..=MAX_WRITTEN_GAP).contains(&gap) {
+        space::check_padding(side, gap).await?;
     }
+    let key = padding_key(&target.record);
+    let raising = side.raiser().raise((current, issued.saturating_add(margin)), &key, allows_lower);
+    let is_higher = current > threshold(&target.record, margin)
+        || raising.await.map_err(|error| side.stop_raising(error))?;
+    // The guard must have passed what is compacted.
+    target.commit(Vec::new()).await?;
+    let raised = target.written_at;
+    target.check_guard(Some(raised)).await?;
+    target.record.needs_compaction = !side.compact_range(raised).await?;
+    target.record.raised = raised;
+    if side.count(0).await? == 0 {
+        target.record.floor = raised;
+    }
+    target.commit(Vec::new()).await.map(|()| is_higher)
+}
+
+/// Half of the margin is enough, so that a repeated command does not rewrite everything again.
+fn threshold(record: &Record, margin: i64) -> i64 {
+    record.highest().saturating_add(margin / 2)
+}
+
+/// Rewrites the keys whose revisions the source has come near, and records the lowest revision.
+pub async fn lift(target: &mut Target<'_>, margin: i64) -> Step {
+    let side = target.side;
+    let threshold = threshold(&target.record, margin).min(target.record.raised);
     let mut floor = side.revision().await?;
     let mut listing = side.list(&side.keys.key, 0);
     let mut ops = Vec::new();
@@ -59,7 +74,7 @@ pub async fn lift(
     }
     target.commit_all(ops).await?;
     target.record.floor = floor;
-    target.commit(Vec::new()).await.map(|()| true)
+    target.commit(Vec::new()).await
 }
 
 /// Lets a standby on etcd keep up with the source's revision, which other tenants also advance.
@@ -77,7 +92,9 @@ pub async fn keep_up(source: &Side<'_>, target: &Side<'_>, padding_key: &[u8]) -
             return std::future::pending().await;
         }
         // It never passes the source, which may be a standby of this target for other keys.
-        if issued - current > MIN_MARGIN {
+        if issued - current > MIN_MARGIN
+            && space::check_padding(target, issued - current).await.is_ok()
+        {
             let padded = target.raiser().pad(current, issued, padding_key).await;
             padded.map_err(|failure| target.stop(failure))?;
         }

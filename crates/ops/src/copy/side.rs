@@ -4,22 +4,28 @@
 use super::record::BOOKKEEPING;
 use super::{Step, Stop, replaced};
 use crate::backoff::with_backoff;
-use crate::raise::{RaiseError, Raiser, Raising};
+use crate::raise::{RaiseError, Raiser, Raising, WITHOUT_CALL};
 use crate::undo::cli::KeyRange;
 use crate::undo::cluster::Cluster;
 use crate::undo::limits::NO_SPACE;
 use crate::undo::write::is_transient;
+use futures::{StreamExt, TryStreamExt, stream};
 use prost::Message;
+use rusd_client::pb::revisions::{IdentifyRequest, IdentifyResponse};
 use rusd_client::pb::{
     KeyValue, LeaseTimeToLiveRequest, LeaseTimeToLiveResponse, RangeRequest, RangeResponse,
     ResponseHeader, StatusRequest, StatusResponse,
 };
-use rusd_ctl::client::{COMPACTED, LEASE_NOT_FOUND, Method, PERMISSION_DENIED, RpcError, method};
+use rusd_ctl::client::{
+    COMPACTED, LEASE_NOT_FOUND, Method, PERMISSION_DENIED, RpcError, User, method,
+};
 use std::cell::Cell;
 use std::collections::VecDeque;
 use std::time::Duration;
+use tokio::sync::OnceCell;
 use tokio::time::{Instant, sleep_until};
 
+pub const CONCURRENT_REQUESTS: usize = 32;
 /// The keys in the first page of a listing.
 const MIN_PAGE_KEYS: i64 = 1000;
 /// etcd counts the rest of the range for each page. So that time stays linear, a listing has about
@@ -62,12 +68,47 @@ pub struct Side<'a> {
     paced_until: Cell<Instant>,
     /// The cluster ID and the highest revision of the responses so far.
     seen: Cell<Option<(u64, i64)>>,
+    /// The highest revision of any response, even of another cluster.
+    highest: Cell<i64>,
+    /// What the server has said since the last login.
+    raising: Cell<Option<Raising>>,
+    /// Whether a response of a watch was too large. The next watch must not get it again.
+    pub has_overflowed: Cell<bool>,
+    /// The quota of a server whose status lacks it.
+    pub quota: OnceCell<Option<u64>>,
 }
 
 impl<'a> Side<'a> {
     pub fn new(cluster: &'a Cluster, keys: &'a KeyRange, role: Role, rate: Option<u64>) -> Self {
         let paced_until = Cell::new(Instant::now());
-        Self { cluster, keys, role, rate: Cell::new(rate), paced_until, seen: Cell::new(None) }
+        Self {
+            cluster,
+            keys,
+            role,
+            rate: Cell::new(rate),
+            paced_until,
+            seen: Cell::new(None),
+            highest: Cell::new(0),
+            raising: Cell::new(None),
+            has_overflowed: Cell::new(false),
+            quota: OnceCell::new(),
+        }
+    }
+
+    /// The same cluster with another range.
+    pub fn over<'b>(&'b self, keys: &'b KeyRange) -> Side<'b> {
+        Side::new(self.cluster, keys, self.role, self.rate.get())
+    }
+
+    /// Logs in, as each attempt must. A restored etcd does not refuse an older token, but waits
+    /// until its log is as long as it was then.
+    pub async fn log_in(&self) -> Step {
+        self.raising.take();
+        self.cluster.client.log_in().await.map_err(|failure| self.stop(failure))
+    }
+
+    pub fn highest_seen(&self) -> i64 {
+        self.highest.get()
     }
 
     /// Its URLs, for messages.
@@ -79,9 +120,18 @@ impl<'a> Side<'a> {
     pub fn stop(&self, failure: RpcError) -> Stop {
         let message = self.role.describe(self.cluster.client.endpoints(), &failure.reason());
         // A lease may have expired just before a write that needed it or one of its keys.
-        let passing = [NO_SPACE, LEASE_NOT_FOUND, "etcdserver: key not found"];
+        let passing = [LEASE_NOT_FOUND, "etcdserver: key not found"];
+        let user = &self.cluster.settings.user;
         match &failure.text[..] {
             COMPACTED => Stop::Compacted,
+            NO_SPACE => {
+                Stop::Full(format!("{message}. `rusd status` shows the quota or the limit"))
+            }
+            text if text.contains("invalid user ID or password") && has_stray_space(user) => {
+                Stop::Failed(format!(
+                    "{message}. The password begins or ends with a space, or has a second line"
+                ))
+            }
             PERMISSION_DENIED if self.role == Role::Target => Stop::Failed(format!(
                 "{message}. The user must be allowed to write the range and the keys below \
                  rusd.copy/; root is"
@@ -108,8 +158,16 @@ impl<'a> Side<'a> {
         method: Method,
         request: &Q,
     ) -> Result<A, RpcError> {
-        let Cluster { client, settings, .. } = self.cluster;
-        with_backoff(|| client.call(method, request.clone(), settings.deadline())).await
+        with_backoff(|| self.cluster.call(method, request.clone())).await
+    }
+
+    /// Sends a request that the server may lack, or may not allow this user.
+    pub async fn ask<A: Message + Default>(
+        &self,
+        method: Method,
+        request: &(impl Message + Clone),
+    ) -> Step<Option<A>> {
+        self.raiser().ask(method, request.clone()).await.map_err(|failure| self.stop(failure))
     }
 
     /// Sends a request whose failure ends the step.
@@ -131,6 +189,7 @@ impl<'a> Side<'a> {
     }
 
     fn observe(&self, before: Option<(u64, i64)>, header: ResponseHeader) -> Step {
+        self.highest.set(self.highest.get().max(header.revision));
         if let Some((cluster_id, revision)) = before.filter(|_| self.role == Role::Source) {
             check_header(cluster_id, revision, header)?;
         }
@@ -215,12 +274,45 @@ impl<'a> Side<'a> {
     }
 
     pub fn raiser(&self) -> Raiser<'a> {
-        Raiser { client: &self.cluster.client, settings: &self.cluster.settings }
+        Raiser(self.cluster)
     }
 
     /// How the cluster's revision can be raised.
     pub async fn raising(&self) -> Step<Raising> {
-        self.raiser().method().await.map_err(|failure| self.stop(failure))
+        if let Some(known) = self.raising.get() {
+            return Ok(known);
+        }
+        let raising = self.raiser().method().await.map_err(|failure| self.stop(failure))?;
+        self.raising.set(Some(raising));
+        Ok(raising)
+    }
+
+    /// Whether it is etcd, or a rusd that cannot raise its revision either.
+    pub async fn is_etcd(&self) -> Step<bool> {
+        Ok(self.raising().await? == Raising::ByWriting(WITHOUT_CALL))
+    }
+
+    /// A number that each restore changes; 0 if the cluster has none.
+    pub async fn incarnation(&self) -> Step<u64> {
+        let found: Option<IdentifyResponse> =
+            self.ask(method::IDENTIFY, &IdentifyRequest {}).await?;
+        Ok(found.unwrap_or_default().incarnation)
+    }
+
+    /// Whether the cluster has no other tenants.
+    pub async fn is_alone(&self) -> Step<bool> {
+        self.raiser().is_alone(self.keys).await.map_err(|failure| self.stop(failure))
+    }
+
+    /// Compacts the whole store unless it has other tenants, and returns whether it has.
+    pub async fn compact_if_alone(&self, revision: i64, physical: bool) -> Step<bool> {
+        let compacting = self.raiser().compact(revision, physical);
+        Ok(self.is_alone().await? && compacting.await.map_err(|failure| self.stop(failure))?)
+    }
+
+    /// See [`Raiser::compact_range`].
+    pub async fn compact_range(&self, revision: i64) -> Step<bool> {
+        self.raiser().compact_range(self.keys, revision).await.map_err(|failure| self.stop(failure))
     }
 
     pub fn stop_raising(&self, error: RaiseError) -> Stop {
@@ -242,11 +334,35 @@ impl<'a> Side<'a> {
         Listing::new(self, request)
     }
 
+    /// All bookkeeping keys with a prefix; none if the user may not read them.
+    pub async fn read_bookkeeping(&self, prefix: &[u8]) -> Step<Vec<KeyValue>> {
+        let (mut listing, mut all) = (self.list_bookkeeping(prefix), Vec::new());
+        loop {
+            match listing.next().await {
+                Ok(Some(kv)) => all.push(kv),
+                Ok(None) | Err(Stop::Failed(_)) => return Ok(all),
+                Err(stop) => return Err(stop),
+            }
+        }
+    }
+
     /// Reads the current bookkeeping keys with a prefix.
     pub fn list_bookkeeping(&self, prefix: &[u8]) -> Listing<'_> {
         let KeyRange { key, end, .. } = KeyRange::prefixed(prefix);
         Listing::new(self, RangeRequest { key, range_end: end, ..RangeRequest::default() })
     }
+}
+
+fn has_stray_space(user: &User) -> bool {
+    matches!(user, User::Password(_, password) if password.trim() != password || password.contains('\n'))
+}
+
+/// Sends a request for each item, several at a time, and returns the results in order.
+pub async fn each<I, T, F: Future<Output = Step<T>>>(
+    items: impl IntoIterator<Item = I>,
+    request: impl FnMut(I) -> F,
+) -> Step<Vec<T>> {
+    stream::iter(items).map(request).buffered(CONCURRENT_REQUESTS).try_collect().await
 }
 
 /// Checks a response of the source against an ID and a revision that it had before.

@@ -1,6 +1,6 @@
 //! What is copied: a cluster, or the keys of a backup.
 
-use super::record::{BOOKKEEPING, real_ttl};
+use super::record::BOOKKEEPING;
 use super::side::{Listing, Side};
 use super::{LeaseTtls, Step, Stop};
 use crate::undo::Backup;
@@ -22,6 +22,8 @@ pub struct SavedKeys {
     name: String,
     revision: i64,
     count: i64,
+    /// The key that was changed last.
+    pub newest: Option<KeyValue>,
     leases: LeaseTtls,
     keys: RefCell<Changes>,
 }
@@ -29,14 +31,25 @@ pub struct SavedKeys {
 impl SavedKeys {
     pub fn new(name: String, backup: Backup, leases: LeaseTtls) -> Step<Self> {
         let mut spool = Spool::new();
+        let mut newest: Option<KeyValue> = None;
         for key in backup.keys {
             let kv = KeyValue::from(key.map_err(|error| Stop::Failed(error.to_string()))?);
             if !kv.key.starts_with(BOOKKEEPING) {
+                if newest.as_ref().is_none_or(|newest| newest.mod_revision < kv.mod_revision) {
+                    newest = Some(kv.clone());
+                }
                 spool.add(&Event { kv: Some(kv), ..Event::default() })?;
             }
         }
         let count = spool.count.cast_signed();
-        Ok(Self { name, revision: backup.revision, count, leases, keys: spool.read()?.into() })
+        Ok(Self {
+            name,
+            revision: backup.revision,
+            count,
+            newest,
+            leases,
+            keys: spool.read()?.into(),
+        })
     }
 }
 
@@ -87,13 +100,21 @@ impl Source<'_> {
         })
     }
 
-    /// The TTL with which a lease was granted.
+    /// Logs in, and fails if the source does not respond.
+    pub async fn connect(&self) -> Step {
+        if let Some(side) = self.live() {
+            side.log_in().await?;
+        }
+        self.revision().await.map(drop)
+    }
+
+    /// The TTL with which a lease was granted. On a standby it may be that of a stand-in.
     pub async fn lease_ttl(&self, id: i64) -> Step<i64> {
         let granted = match self {
             Self::Cluster(side) => side.lease(id, false).await?.map(|it| it.ttl),
             Self::Backup(saved) => saved.leases.get(&id).copied(),
         };
-        Ok(granted.map_or(ENDED_LEASE_TTL_SECS, real_ttl))
+        Ok(granted.unwrap_or(ENDED_LEASE_TTL_SECS))
     }
 }
 

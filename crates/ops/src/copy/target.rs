@@ -6,8 +6,9 @@
 //! - A transaction whose response was lost cannot be applied after a later one.
 
 use super::guard::{self, Guard};
-use super::record::{RECORDS, Record, owner_key, record_key};
+use super::record::{BOOKKEEPING, RECORDS, Record, owner_key, record_key};
 use super::side::Side;
+use super::space::{self, Space};
 use super::{RETRY_DELAY, Step, Stop};
 use crate::undo::cli::KeyRange;
 use crate::undo::write::is_too_large;
@@ -27,6 +28,10 @@ const TXN_BYTES_MAX: usize = 10 << 20;
 const DEFAULT_TXN_BYTES: usize = (3 << 19) - 4096;
 /// Independent changes are combined up to this size. Larger transactions would delay other clients.
 const BATCH: TxnLimit = TxnLimit { ops: 500, bytes: 1 << 20 };
+/// A batch may have this size before the room is known, or if there is little.
+const UNCHECKED_BYTES: u64 = 256 << 10;
+/// Roughly what a key takes in a store beside its name and value.
+const KEY_OVERHEAD_BYTES: u64 = 64;
 /// How often the last transaction is sent. Writers may be waiting for it.
 const FINISH_ATTEMPTS: u32 = 5;
 /// What is known if the last transaction has had no response.
@@ -43,8 +48,11 @@ pub struct TxnLimit {
 /// A range on the target that this copier has claimed.
 pub struct Target<'a> {
     pub side: &'a Side<'a>,
-    prefix: &'a [u8],
+    pub prefix: &'a [u8],
     pub record: Record,
+    /// Whether the range had no keys when it was claimed.
+    pub was_empty: bool,
+    space: Space,
     /// The revisions at which the record and the owner key were written last.
     pub written_at: i64,
     claimed_at: i64,
@@ -85,7 +93,7 @@ pub async fn find(side: &Side<'_>, prefix: &[u8]) -> Step<Found> {
         } else if other.starts_with(prefix) || prefix.starts_with(other) {
             return Err(Stop::Refused(format!(
                 "the target has an unfinished copy of {}, which overlaps this one. Give the same \
-                 --prefix, or end that copy with `rusd copy --promote`",
+                 --prefix, or end that copy with --promote or --abandon",
                 KeyRange::prefixed(other).described
             )));
         }
@@ -101,6 +109,9 @@ impl<'a> Target<'a> {
         found: &Found,
         fresh: Option<Record>,
     ) -> Step<Self> {
+        if found.record.as_ref().is_some_and(Record::is_standby) {
+            space::relieve(side).await?;
+        }
         let created = |result: CompareResult, key: &[u8], end: Vec<u8>, revision| Compare {
             result: result.into(),
             target: CompareTarget::Create.into(),
@@ -129,6 +140,8 @@ impl<'a> Target<'a> {
             side,
             prefix,
             record: Record::default(),
+            was_empty: found.is_empty,
+            space: Space::new(found.read_at),
             written_at: 0,
             committed_at: Instant::now(),
             claimed_at: response.header.unwrap_or_default().revision,
@@ -148,12 +161,7 @@ impl<'a> Target<'a> {
                 self.written_at = record.mod_revision;
                 Ok(())
             }
-            _ => Err(Stop::Refused(
-                "this copier has stopped, because another `rusd copy` has taken over the range. \
-                 That is expected after a cut-over or a promotion. Otherwise the target may have \
-                 been restored"
-                    .into(),
-            )),
+            _ => Err(taken_over()),
         }
     }
 
@@ -177,21 +185,73 @@ impl<'a> Target<'a> {
     pub async fn commit_all(&mut self, ops: Vec<RequestOp>) -> Step {
         let limit = self.batch_limit();
         let mut batch = Vec::new();
-        let mut bytes = 0;
+        let (mut bytes, mut stored) = (0, 0);
         for op in ops {
-            let size = op.encoded_len();
-            if !batch.is_empty() && (batch.len() == limit.ops || bytes + size > limit.bytes) {
+            let (size, growth) = (op.encoded_len(), self.growth(&op));
+            let is_full = batch.len() == limit.ops
+                || bytes + size > limit.bytes
+                || stored + growth > self.space.credit.max(UNCHECKED_BYTES);
+            if !batch.is_empty() && is_full {
                 self.commit(std::mem::take(&mut batch)).await?;
-                bytes = 0;
+                (bytes, stored) = (0, 0);
             }
-            bytes += size;
+            (bytes, stored) = (bytes + size, stored + growth);
             batch.push(op);
         }
         if batch.is_empty() { Ok(()) } else { self.commit(batch).await }
     }
 
+    /// What an operation may add to the target's size.
+    fn growth(&self, op: &RequestOp) -> u64 {
+        let Some(Request::RequestPut(put)) = &op.request else { return 0 };
+        // A copy that has stopped short of the quota must still be able to end.
+        if put.key.starts_with(BOOKKEEPING) {
+            return 0;
+        }
+        let value =
+            if put.ignore_value { self.record.largest_bytes } else { put.value.len() as u64 };
+        put.key.len() as u64 + value + KEY_OVERHEAD_BYTES
+    }
+
+    /// Makes sure that the target has room. A restore never compacts the cluster's own history.
+    async fn reserve(&mut self, ops: &[RequestOp]) -> Step {
+        let bytes = ops.iter().map(|op| self.growth(op)).sum();
+        // A standby that has stopped short of the quota must still be able to get real leases.
+        let is_urgent = ops.iter().all(|op| matches!(&op.request, Some(Request::RequestPut(put)) if put.ignore_value && !put.ignore_lease));
+        let reserved = self.space.reserve(self.side, bytes, is_urgent).await;
+        if matches!(reserved, Err(Stop::Full(_))) && self.record.is_standby() {
+            self.compact(self.written_at, true).await?;
+            return self.space.reserve(self.side, bytes, is_urgent).await;
+        }
+        reserved
+    }
+
+    /// Compacts a standby, if that is due.
+    pub async fn trim_history(&mut self) -> Step {
+        let Some(revision) = self.space.due_compaction(self.written_at) else { return Ok(()) };
+        self.compact(revision, false).await
+    }
+
+    async fn compact(&mut self, revision: i64, physical: bool) -> Step {
+        // The guard must have passed what is compacted.
+        self.check_guard(Some(revision)).await?;
+        self.check_claim().await?;
+        self.side.compact_if_alone(revision, physical).await.map(drop)
+    }
+
+    /// Fails if another command has taken the range.
+    pub async fn check_claim(&self) -> Step {
+        let owner = self.side.get(&owner_key(self.prefix), 0).await?;
+        if owner.is_some_and(|kv| kv.mod_revision == self.claimed_at) {
+            Ok(())
+        } else {
+            Err(taken_over())
+        }
+    }
+
     /// Applies changes and writes `self.record`, atomically.
     pub async fn commit(&mut self, ops: Vec<RequestOp>) -> Step {
+        self.reserve(&ops).await?;
         let record = put(record_key(self.prefix), self.record.encode_to_vec(), 0);
         self.send(record, ops).await?;
         if let Some(guard) = &mut self.guard {
@@ -237,6 +297,10 @@ impl<'a> Target<'a> {
     /// transaction of this one whose response was lost, the record cannot be written, and the
     /// error says so instead.
     pub async fn refuse_foreign(&mut self, key: Vec<u8>) -> Step {
+        // The record in memory may describe changes that are not written yet.
+        let written_at = self.written_at;
+        self.reload().await?;
+        self.written_at = written_at;
         self.record.foreign_key = key;
         let record = put(record_key(self.prefix), self.record.encode_to_vec(), 0);
         self.send(record, Vec::new()).await?;
@@ -246,7 +310,9 @@ impl<'a> Target<'a> {
     /// Removes the bookkeeping. From then on the keys belong to the target's clients.
     pub async fn finish(&mut self) -> Step {
         let work = self.record.work_prefix();
-        let others = vec![delete(owner_key(self.prefix)), delete_range(prefix_end(&work), work)];
+        let others =
+            vec![delete(owner_key(self.prefix)), delete_range(work.clone(), prefix_end(&work))];
+        let has_keys = self.record.revision > 0 && !self.record.newest_key.is_empty();
         let mut attempts = 0;
         loop {
             let sent = self.send(delete(record_key(self.prefix)), others.clone()).await;
@@ -255,6 +321,12 @@ impl<'a> Target<'a> {
             let record = self.side.get(&record_key(self.prefix), 0).await;
             attempts += 1;
             match (record, stop) {
+                // The first request had a response, so another command has removed it.
+                (_, stop @ Stop::Refused(_)) if attempts == 1 => return Err(stop),
+                // `--abandon` removes the record too, but with the keys.
+                (Ok(None), _) if has_keys && self.side.count(0).await? == 0 => {
+                    return Err(taken_over());
+                }
                 (Ok(None), _) => return Ok(()),
                 (_, Stop::Retry(_)) if attempts < FINISH_ATTEMPTS => sleep(RETRY_DELAY).await,
                 (Err(_), Stop::Retry(reason)) => {
@@ -313,6 +385,14 @@ impl<'a> Target<'a> {
     }
 }
 
+fn taken_over() -> Stop {
+    Stop::Refused(
+        "this copier has stopped, because another `rusd copy` has taken over the range. That is \
+         expected after a cut-over or a promotion. Otherwise the target may have been restored"
+            .into(),
+    )
+}
+
 /// The error for a record with a foreign key.
 pub fn foreign_write(record: &Record) -> Stop {
     Stop::Refused(format!(
@@ -366,10 +446,10 @@ pub fn touch(key: Vec<u8>, lease: Option<i64>) -> RequestOp {
 }
 
 pub fn delete(key: Vec<u8>) -> RequestOp {
-    delete_range(Vec::new(), key)
+    delete_range(key, Vec::new())
 }
 
-fn delete_range(range_end: Vec<u8>, key: Vec<u8>) -> RequestOp {
+fn delete_range(key: Vec<u8>, range_end: Vec<u8>) -> RequestOp {
     let request = DeleteRangeRequest { key, range_end, ..DeleteRangeRequest::default() };
     RequestOp { request: Some(Request::RequestDeleteRange(request)) }
 }

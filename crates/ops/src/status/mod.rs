@@ -13,6 +13,7 @@
 //! attention, and another code on a usage or authentication error.
 
 mod cluster;
+mod copies;
 mod foreign;
 mod inspector;
 mod limits;
@@ -108,8 +109,9 @@ pub async fn check(
 async fn observe(inspector: &Inspector) -> Outcome<Cluster> {
     let mut cluster = inspect_cluster(inspector).await?;
     peers::consult(inspector, &mut cluster).await;
-    let reached = limits::reached(inspector, &cluster).await;
-    cluster.notes.extend(reached);
+    let (reached, copies) =
+        tokio::join!(limits::reached(inspector, &cluster), copies::unfinished(inspector, &cluster));
+    cluster.notes.extend(reached.into_iter().chain(copies.into_iter().flatten()));
     Ok(cluster)
 }
 
@@ -238,7 +240,7 @@ Exits with 0 if the cluster is healthy, and 1 if something needs attention.
   findings[]
     name, members[], text
     next[]            on, command
-  notes[]             checks that were skipped, and prefixes at their limits
+  notes[]             skipped checks, prefixes at their limits, and unfinished copies
 
 Names of findings: no_answer, no_majority, no_agreement, no_leader,
 member_down, alarm_nospace, alarm_corrupt, alarm, histories_differ,

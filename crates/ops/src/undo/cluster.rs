@@ -1,20 +1,25 @@
 //! Paginated MVCC reads at fixed revisions, so that concurrent writes do not affect the result.
 
 use super::cli::KeyRange;
+use super::write::is_transient;
+use futures::{StreamExt, TryStreamExt, stream};
+use prost::Message;
 use rusd_client::pb::request_op::Request;
 use rusd_client::pb::response_op::Response;
 use rusd_client::pb::{
-    KeyValue, LeaseTimeToLiveRequest, LeaseTimeToLiveResponse, RangeRequest, RequestOp, TxnRequest,
-    TxnResponse, WatchCreateRequest,
+    KeyValue, LeaseTimeToLiveRequest, LeaseTimeToLiveResponse, RangeRequest, RangeResponse,
+    RequestOp, StatusRequest, StatusResponse, TxnRequest, TxnResponse, WatchCreateRequest,
 };
 use rusd_ctl::args::Arg;
-use rusd_ctl::client::{COMPACTED, Client, RpcError, TOO_MANY_OPS, Watcher, method};
+use rusd_ctl::client::{COMPACTED, Client, Method, RpcError, TOO_MANY_OPS, Watcher, method};
 use rusd_ctl::exit::{FAILED, Outcome, fail};
 use rusd_ctl::settings::Settings;
 use rusd_gocompat::format_duration;
 use std::cell::{Cell, RefCell};
 use std::collections::{HashMap, VecDeque};
-use tokio::time::timeout;
+use std::time::Duration;
+use tokio::sync::OnceCell;
+use tokio::time::{Instant, timeout};
 use tonic::Code;
 
 /// Keys per page of a keys-only range request.
@@ -24,6 +29,15 @@ pub const DEFAULT_MAX_TXN_OPS: usize = 128;
 /// Capacity of the lease cache. Each lookup costs an RPC.
 const MAX_CACHED_LEASES: usize = 100_000;
 
+/// The slowest link that a request must cross, which is 400 kbit/s.
+const SLOWEST_BYTES_PER_SEC: f64 = 50_000.0;
+/// A link is slow, and not silent, while this much arrives within each timeout.
+pub const FLOWING_BYTES: u64 = 32 << 10;
+/// A call ends after this many timeouts, even if other responses keep arriving.
+const TIMEOUTS_MAX: u32 = 100;
+/// Single keys that are read at once, where a transaction is not safe.
+const CONCURRENT_READS: usize = 16;
+
 /// A running cluster.
 pub struct Cluster {
     pub client: Client,
@@ -32,6 +46,9 @@ pub struct Cluster {
     pub max_txn_ops: Cell<usize>,
     /// Cache of whether each lease is alive.
     leases: RefCell<HashMap<i64, bool>>,
+    /// When the largest request in flight has crossed the slowest link.
+    sent_by: Cell<Instant>,
+    reads_in_transactions: OnceCell<bool>,
 }
 
 impl Cluster {
@@ -41,7 +58,49 @@ impl Cluster {
             settings: settings.clone(),
             max_txn_ops: Cell::new(DEFAULT_MAX_TXN_OPS),
             leases: RefCell::default(),
+            sent_by: Cell::new(Instant::now()),
+            reads_in_transactions: OnceCell::new(),
         }
+    }
+
+    /// Sends a request. A megabyte takes 16 s at 500 kbit/s, and all calls of the connection wait
+    /// behind it. So `--command-timeout` counts only while the link carries no data.
+    pub async fn call<A: Message + Default>(
+        &self,
+        method: Method,
+        request: impl Message,
+    ) -> Result<A, RpcError> {
+        let sending = Duration::from_secs_f64(request.encoded_len() as f64 / SLOWEST_BYTES_PER_SEC);
+        let sent_by = Instant::now() + sending;
+        self.sent_by.set(self.sent_by.get().max(sent_by));
+        let mut call = std::pin::pin!(self.client.call(method, request, None));
+        for _ in 0..TIMEOUTS_MAX {
+            let (received, began) = (self.client.received_bytes(), Instant::now());
+            if let Ok(result) = timeout(self.settings.command_timeout, &mut call).await {
+                if self.sent_by.get() == sent_by {
+                    self.sent_by.set(began);
+                }
+                return result;
+            }
+            let is_sending = self.sent_by.get() > began + self.settings.command_timeout / 2;
+            if !is_sending && self.client.received_bytes() - received < FLOWING_BYTES {
+                break;
+            }
+        }
+        self.client.fail_over();
+        Err(self.client.timed_out())
+    }
+
+    /// Before 3.5.7, etcd can crash if a transaction that only reads is cancelled, as by Ctrl-C.
+    async fn reads_in_transactions(&self) -> Result<bool, RpcError> {
+        let ask = async || match self.call::<StatusResponse>(method::STATUS, StatusRequest {}).await
+        {
+            Ok(status) => Ok(!is_older(&status.version, [3, 5, 7])),
+            // Those releases show their status to every user.
+            Err(failure) if !is_transient(&failure) => Ok(true),
+            Err(failure) => Err(failure),
+        };
+        self.reads_in_transactions.get_or_try_init(ask).await.copied()
     }
 
     /// Returns the current revision. Reads only within `keys`, so it needs no further permission.
@@ -89,22 +148,26 @@ impl Cluster {
         &self,
         keys: &[(&[u8], i64)],
     ) -> Result<Vec<Option<KeyValue>>, RpcError> {
+        let range = |&(key, revision): &(&[u8], i64)| RangeRequest {
+            key: key.to_vec(),
+            revision,
+            ..RangeRequest::default()
+        };
+        if !self.reads_in_transactions().await? {
+            let read = |key| self.call::<RangeResponse>(method::RANGE, range(key));
+            let responses = stream::iter(keys).map(read).buffered(CONCURRENT_READS);
+            return responses.map_ok(|mut response| response.kvs.pop()).try_collect().await;
+        }
         let mut found = Vec::with_capacity(keys.len());
         while found.len() < keys.len() {
             let rest = &keys[found.len()..];
             let chunk = &rest[..self.max_txn_ops.get().min(rest.len())];
-            let range_op = |&(key, revision): &(&[u8], i64)| RequestOp {
-                request: Some(Request::RequestRange(RangeRequest {
-                    key: key.to_vec(),
-                    revision,
-                    ..RangeRequest::default()
-                })),
-            };
+            let range_op = |key| RequestOp { request: Some(Request::RequestRange(range(key))) };
             let request = TxnRequest {
                 success: chunk.iter().map(range_op).collect(),
                 ..TxnRequest::default()
             };
-            match self.client.txn(request, self.settings.deadline()).await {
+            match self.call(method::TXN.idempotent(), request).await {
                 Ok(response) => found.extend(range_results(response, chunk.len())?),
                 Err(failure) if failure.is(TOO_MANY_OPS) && chunk.len() > 1 => {
                     self.max_txn_ops.set(chunk.len() / 2)
@@ -173,6 +236,12 @@ impl Cluster {
             ),
         )
     }
+}
+
+/// Whether a version such as `3.5.0-rc.1` is known to come before a release.
+pub fn is_older(version: &str, release: [u32; 3]) -> bool {
+    let numbers: Vec<u32> = version.split(['.', '-']).map_while(|part| part.parse().ok()).collect();
+    numbers.len() >= 3 && numbers[..3] < release[..]
 }
 
 fn range_results(

@@ -61,7 +61,7 @@ pub use cli::ARCHIVE_FLAGS;
 pub use records::{OpenRecords, RecordSink, RecordSource, RecordSpan, RecordsLocation};
 pub use spool::scratch_directory;
 
-use crate::raise::Raiser;
+use crate::raise::{NEEDS_COMPACTION, Raiser, advise_compaction};
 use crate::status::local::{FindLocal, apply_by_default};
 use cli::KeyRange;
 use cluster::Cluster;
@@ -223,14 +223,25 @@ async fn connect(settings: &Settings) -> Outcome<Cluster> {
 async fn confirm_and_apply(
     cluster: &Cluster,
     keys: &KeyRange,
-    plan: Plan,
+    mut plan: Plan,
     (revision, source): (i64, &str),
     resume_hint: &str,
 ) -> Outcome {
     let format = cluster.settings.printer.format;
     show::plan(&plan, keys, source, format);
-    if plan.now < revision && !plan.is_empty() {
-        stderr_line("The cluster's revision is lower than the backup's. It will be raised first.");
+    let raiser = Raiser(cluster);
+    let is_foreign = match plan.newest.as_ref().filter(|_| !plan.is_empty()) {
+        Some(newest) => raiser.is_foreign(revision, newest).await?,
+        None => false,
+    };
+    if is_foreign {
+        stderr_line(
+            "The backup is of another history. So the cluster's revision will be raised first, and \
+             the history of these keys will be compacted.",
+        );
+        if !raiser.compact_range(keys, 0).await? {
+            stderr_line(NEEDS_COMPACTION);
+        }
     }
     match plan.options.confirmation {
         _ if plan.is_empty() => return Ok(()),
@@ -238,9 +249,15 @@ async fn confirm_and_apply(
         Confirmation::Yes => {}
         Confirmation::Prompt => show::confirm()?,
     }
-    let raiser = Raiser { client: &cluster.client, settings: &cluster.settings };
-    raiser.raise_above_backup(plan.now, revision, plan.options.allows_lower_revisions).await?;
+    let allows_lower = plan.options.allows_lower_revisions;
+    let mut to_compact = None;
+    if is_foreign {
+        // After a lost response, the writer reads the history from the plan's revision on.
+        plan.now = raiser.raise_above_backup(plan.now, revision, allows_lower).await?;
+        to_compact = (!raiser.compact_range(keys, plan.now).await?).then_some(plan.now);
+    }
     let done = write::all(cluster, plan, format, resume_hint).await?;
     show::done(done, format);
+    to_compact.map(advise_compaction).into_iter().for_each(stderr_line);
     Ok(())
 }

@@ -9,6 +9,7 @@ use super::progress::Progress;
 use super::spool::Spool;
 use super::txn_size::TxnSize;
 use super::value_diff::DiffOptions;
+use crate::copy::BOOKKEEPING;
 use rusd_client::pb::event::EventType;
 use rusd_client::pb::{Event, KeyValue};
 use rusd_ctl::args::{Arg, Flags, text};
@@ -115,6 +116,8 @@ pub struct Plan {
     /// Whether it writes or deletes any Kubernetes object.
     pub covers_kubernetes: bool,
     pub changes: Spool,
+    /// The key that a backup has changed last.
+    pub newest: Option<KeyValue>,
 }
 
 impl Plan {
@@ -155,6 +158,7 @@ impl Plan {
             details: HashMap::new(),
             covers_kubernetes: false,
             changes: Spool::new(),
+            newest: None,
         };
         let mut planner = Planner {
             cluster,
@@ -220,8 +224,14 @@ struct Planner<'a> {
 
 impl Planner<'_> {
     async fn add(&mut self, pair: Pair) -> Outcome {
-        if self.revision.is_some() && is_same(&pair) {
+        // An old record of `rusd copy` would make the cluster a standby again.
+        let is_bookkeeping = pair.0.iter().chain(&pair.1).any(|kv| kv.key.starts_with(BOOKKEEPING));
+        if is_bookkeeping || (self.revision.is_some() && is_same(&pair)) {
             return Ok(());
+        }
+        let changed_at = |kv: &Option<KeyValue>| kv.as_ref().map(|kv| kv.mod_revision);
+        if self.revision.is_none() && changed_at(&pair.0) > changed_at(&self.plan.newest) {
+            self.plan.newest.clone_from(&pair.0);
         }
         if self.batch.add(pair) { self.flush_batch().await } else { Ok(()) }
     }

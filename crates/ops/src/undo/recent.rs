@@ -6,6 +6,7 @@ use super::cluster::Cluster;
 use super::removals::Origin;
 use super::replay;
 use super::target::{RevisionTimes, age, times};
+use crate::copy::BOOKKEEPING;
 use rusd_client::pb::KeyValue;
 use rusd_ctl::args::Arg;
 use rusd_ctl::exit::{Exit, FAILED, Outcome, fail};
@@ -153,8 +154,8 @@ pub async fn show(cluster: &Cluster, keys: &KeyRange) -> Outcome {
 
 fn add(found: &mut Deletions, kv: &KeyValue) {
     let Deletions { listed: deletions, earlier, etcd_prefix, oldest } = found;
-    // The state before the oldest revision is gone.
-    if kv.mod_revision <= *oldest {
+    // The state before the oldest revision is gone, and a copier's keys are never restored.
+    if kv.mod_revision <= *oldest || kv.key.starts_with(BOOKKEEPING) {
         return;
     }
     if etcd_prefix.is_none() {
