@@ -99,7 +99,7 @@ pub fn directory(seat: usize) -> PathBuf {
     format!("../{}", host(seat)).into()
 }
 
-fn listen_peer_url(seat: usize) -> String {
+pub fn listen_peer_url(seat: usize) -> String {
     format!("{}://{}:2380", security::scheme(), address(host(seat)))
 }
 
@@ -145,7 +145,8 @@ pub async fn until_ok_at<T>(
     retry(|| seat, call).await
 }
 
-async fn retry<T>(
+/// Repeats a request until it succeeds.
+pub async fn retry<T>(
     seat: impl Fn() -> usize,
     call: impl AsyncFn(Client) -> Result<T, tonic::Status>,
 ) -> T {
@@ -292,7 +293,10 @@ impl Cluster {
                 self.tool_result.replace(Some((code, output)));
                 continue;
             }
-            let seat = &self.seats[usize::from(host) - 1];
+            let Some(seat) = self.seats.get(usize::from(host) - 1) else {
+                self.violation(format!("the second cluster has exited, with {code:?}"));
+                continue;
+            };
             seat.is_running.set(false);
             seat.exit_code.set(code);
             let is_allowed = seat.may_exit.get() || seat.is_in_transition.get();

@@ -6,6 +6,7 @@
 //! scenario     inside: clients, episodes of faults, the final checks
 //! world        what a seed chooses: members, links, disks, flags, load, kinds of faults
 //! cluster      the members' processes, and which of them may exit
+//! second_cluster  one more member, to copy from and to
 //! security     certificates and users
 //! actors/      one file for each workload that only some seeds have. A new feature begins here.
 //! commands     which kinds of log commands a run has applied
@@ -37,6 +38,7 @@ mod membership;
 mod names;
 mod runner;
 mod scenario;
+mod second_cluster;
 mod security;
 mod service;
 mod status;

@@ -294,7 +294,7 @@ async fn force_new_cluster(cluster: &Cluster, survivor: usize) {
     checks::recovery(cluster).await;
 }
 
-fn copy_directory(from: &Path, to: &Path) -> std::io::Result<()> {
+pub fn copy_directory(from: &Path, to: &Path) -> std::io::Result<()> {
     for entry in std::fs::read_dir(from)? {
         let entry = entry?;
         let target = to.join(entry.file_name());

@@ -41,6 +41,8 @@ const RARE_PATHS: &[(&str, &str)] = &[
     ("refusal by a limit", "limits have refused"),
     ("quota reached", "the quota is reached"),
     ("revision raised", "the revision is raised"),
+    ("copy ended", "a copy has ended"),
+    ("copy stopped by a lost history", "has noticed a lost history"),
     ("crowd of writers", "a crowd has made 500 writes"),
     ("majority accepted", "has accepted the majority's state"),
     ("damage during a change", "a member is damaged during a change"),

@@ -3,7 +3,7 @@
 //! Members and clients present certificates of one CA. The scenario's own certificate names the
 //! user `root`. The recorded clients log in as [`APP`], with simple tokens or with JWTs.
 
-use crate::cluster::{Cluster, host, name, until_ok};
+use crate::cluster::{Cluster, host, name, retry};
 use crate::names::host_name;
 use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair};
 use rusd::pb::authpb::{Permission, UserAddOptions, permission};
@@ -59,11 +59,7 @@ pub fn set_up(seats: usize, tokens: Tokens) -> Vec<String> {
     };
     let connector = Connector::new(&settings).expect("the files are valid");
     rusd_testkit::client::dial_with(Dialer::new(Arc::new(connector)));
-    let mut flags = vec!["--bcrypt-cost=4".to_owned()];
-    for side in ["", "peer-"] {
-        flags.push(format!("--{side}trusted-ca-file={}", path("ca.crt")));
-        flags.push(format!("--{side}client-cert-auth=true"));
-    }
+    let mut flags = trust_flags();
     if tokens == Tokens::Signed {
         replace("jwt.key", "a secret that all members share, of more than 32 bytes");
         // A clock that is a day off must not end every token.
@@ -71,6 +67,16 @@ pub fn set_up(seats: usize, tokens: Tokens) -> Vec<String> {
             "--auth-token=jwt,sign-method=HS256,ttl=100h,priv-key={}",
             path("jwt.key")
         ));
+    }
+    flags
+}
+
+/// The flags with which a member checks certificates and passwords.
+pub fn trust_flags() -> Vec<String> {
+    let mut flags = vec!["--bcrypt-cost=4".to_owned()];
+    for side in ["", "peer-"] {
+        flags.push(format!("--{side}trusted-ca-file={}", path("ca.crt")));
+        flags.push(format!("--{side}client-cert-auth=true"));
     }
     flags
 }
@@ -157,14 +163,19 @@ pub fn permission(key: &str, range_end: &str) -> Option<Permission> {
 
 /// Adds `root` and [`APP`], and turns authentication on. It retries through any fault.
 pub async fn enable_users(cluster: &Cluster) {
+    enable_users_at(|| cluster.pick(&cluster.members()), APP, ("\0", "\0")).await;
+}
+
+/// The same for any cluster, with one ordinary user who may write a range.
+pub async fn enable_users_at(seat: impl Fn() -> usize, user: (&str, &str), range: (&str, &str)) {
     /// A retry finds what an attempt with an unknown outcome has done.
     fn done<T>(result: Result<T, tonic::Status>) -> Result<(), tonic::Status> {
         result.map(drop).or_else(|status| {
             if status.message().contains("already exists") { Ok(()) } else { Err(status) }
         })
     }
-    for (name, password) in [("root", ""), APP] {
-        until_ok(cluster, async |mut client| {
+    for (name, password) in [("root", ""), user] {
+        retry(&seat, async |mut client| {
             let options = Some(UserAddOptions { no_password: password.is_empty() });
             let user = pb::AuthUserAddRequest {
                 name: name.into(),
@@ -176,7 +187,7 @@ pub async fn enable_users(cluster: &Cluster) {
             done(client.auth.role_add(pb::AuthRoleAddRequest { name: name.into() }).await)?;
             let grant = pb::AuthRoleGrantPermissionRequest {
                 name: name.into(),
-                perm: permission("\0", "\0"),
+                perm: permission(range.0, range.1),
             };
             client.auth.role_grant_permission(grant).await?;
             client
@@ -189,7 +200,6 @@ pub async fn enable_users(cluster: &Cluster) {
         })
         .await;
     }
-    until_ok(cluster, async |mut client| client.auth.auth_enable(pb::AuthEnableRequest {}).await)
-        .await;
+    retry(&seat, async |mut client| client.auth.auth_enable(pb::AuthEnableRequest {}).await).await;
     println!("authentication is on");
 }

@@ -4,6 +4,7 @@
 mod administration;
 mod certificates;
 mod client_links;
+mod copier;
 mod crowd;
 mod divergence;
 mod ledger;
@@ -36,6 +37,7 @@ const ACTORS: &[Actor] = &[
     raises::ACTOR,
     quota::ACTOR,
     administration::ACTOR,
+    copier::ACTOR,
     overload::ACTOR,
 ];
 
