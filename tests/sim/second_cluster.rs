@@ -1,4 +1,4 @@
-//! A cluster of one member beside the main one. No check relies on its history, so it may lose that.
+//! A cluster of one member beside the main one. No check relies on its history.
 
 use crate::checks;
 use crate::cluster::{Cluster, client_url, directory, host, listen_peer_url, until_ok_at};

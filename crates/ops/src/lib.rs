@@ -13,12 +13,11 @@
 //! | `rusd to-etcd` | `to_etcd.rs` |
 
 pub mod admin;
-mod backoff;
 pub mod copy;
 pub mod divergence;
+mod kv;
 pub mod limits;
 pub mod members;
-mod raise;
 pub mod status;
 pub mod to_etcd;
 pub mod top;

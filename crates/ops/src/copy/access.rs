@@ -3,7 +3,7 @@
 
 use super::side::{Side, each};
 use super::{Step, Stop};
-use crate::undo::cli::KeyRange;
+use crate::kv::range::KeyRange;
 use rusd_client::pb::authpb::{Permission, permission::Type};
 use rusd_client::pb::{
     AuthRoleGetRequest, AuthRoleGetResponse, AuthRoleListRequest, AuthRoleListResponse,

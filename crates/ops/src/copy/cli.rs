@@ -1,6 +1,6 @@
 //! The flags of `rusd copy`.
 
-use super::record::BOOKKEEPING;
+use crate::kv::copy_record::BOOKKEEPING;
 use crate::undo::cli::{
     ALLOW_LOWER_REVISIONS, CREDENTIALS_FILE, DRY_RUN, INSTANCE_ROLE, KEY_FILE, PLAINTEXT, TIMELINE,
     YES,

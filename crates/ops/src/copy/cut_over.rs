@@ -225,10 +225,10 @@ fn interruption() -> Step<impl Future<Output = ()>> {
     })
 }
 
-/// Before 3.5.16, etcd may report progress ahead of events, drop the events of a slow watch, or drop
-/// a deletion at the compact revision.
+/// Before 3.5.16, etcd may report progress ahead of events, drop the events of a slow watch, or
+/// drop a deletion at the compact revision.
 pub fn has_unreliable_watches(version: &str) -> bool {
-    crate::undo::cluster::is_older(version, [3, 5, 16])
+    crate::kv::cluster::is_older(version, [3, 5, 16])
 }
 
 #[test]

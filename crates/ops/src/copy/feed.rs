@@ -1,11 +1,11 @@
 //! The changes of a range, from a watch. Unlike the client's watcher it does not reconnect, because
 //! the cluster that answers after an outage may have another history.
 
-use super::record::BOOKKEEPING;
 use super::side::{Side, is_oversized};
 use super::{Step, Stop};
-use crate::undo::cli::KeyRange;
-use crate::undo::cluster::FLOWING_BYTES;
+use crate::kv::cluster::FLOWING_BYTES;
+use crate::kv::copy_record::BOOKKEEPING;
+use crate::kv::range::KeyRange;
 use futures::channel::mpsc::{Sender, channel};
 use futures::{FutureExt, StreamExt, stream};
 use rusd_client::pb::watch_request::RequestUnion;

@@ -1,11 +1,11 @@
 //! `--to=FILE`: writes the range as a snapshot. Its keys keep their revisions and leases.
 
 use super::pairs::Pairs;
-use super::record::real_ttl;
 use super::side::each;
 use super::source::Source;
 use super::{BackupFiles, LeaseTtls, Step, Stop, counted, say};
-use crate::undo::cli::KeyRange;
+use crate::kv::copy_record::real_ttl;
+use crate::kv::range::KeyRange;
 use crate::undo::progress::Progress;
 use crate::undo::{ArchiveFailure, BackupKey};
 use rusd_client::pb::KeyValue;

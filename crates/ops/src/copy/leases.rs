@@ -9,11 +9,11 @@
 //! Grants and revocations cannot be part of a transaction. So each is first written to the lease's
 //! [`Entry`], and a stand-in's ID is never used again. Then a late revocation deletes no key.
 
-use super::record::{BOOKKEEPING, STAND_IN_TTL_SECS, real_ttl};
 use super::side::{CONCURRENT_REQUESTS, Lease, Side, each};
 use super::source::Source;
 use super::target::{Target, delete, put, touch};
 use super::{Step, Stop};
+use crate::kv::copy_record::{BOOKKEEPING, STAND_IN_TTL_SECS, real_ttl};
 use futures::{StreamExt, stream};
 use prost::Message;
 use rusd_client::pb::{

@@ -13,13 +13,12 @@
 //! | a key that it has not changed since, with another value than was copied | any |
 
 use super::machine::Lineage;
-use super::pairs::Pairs;
-use super::record::{Record, record_key};
+use super::pairs::{Pairs, Position};
 use super::side::{Side, check_header};
 use super::source::Source;
-use super::sync::Position;
 use super::target::Target;
 use super::{Step, Stop, replaced};
+use crate::kv::copy_record::{Record, record_key};
 use crate::undo::pairs::Pair;
 use rusd_client::pb::KeyValue;
 use rusd_gocompat::quote;
@@ -30,8 +29,8 @@ const REVISION_TOLERANCE: i64 = 500;
 const STATUS_ATTEMPTS: u32 = 20;
 /// rusd adds this to the index when it restores a snapshot or takes over etcd's data.
 const IMPORT_OFFSET: u64 = 1 << 32;
-/// Two histories differ at their ends. So the values of this many of the last revisions are compared,
-/// up to about this size.
+/// Two histories differ at their ends. So the values of this many of the last revisions are
+/// compared, up to about this size.
 const RECENT_REVISIONS: i64 = 1000;
 const RECENT_BYTES: u64 = 2 << 20;
 

@@ -9,8 +9,8 @@
 //! | compare, lift, real leases | Only a copy that ends needs these. |
 
 use super::cli::Mode;
-use super::record::Record;
 use super::revisions::MIN_MARGIN;
+use crate::kv::copy_record::Record;
 
 /// Whether the source continues the history that the target's keys came from.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -1,6 +1,6 @@
 //! The metrics of `rusd copy --follow`.
 
-use super::record::Record;
+use crate::kv::copy_record::Record;
 use rusd_ctl::exit::{FAILED, Outcome, fail};
 use std::net::SocketAddr;
 use std::sync::Arc;

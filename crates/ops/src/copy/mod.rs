@@ -13,7 +13,7 @@
 //! | `plan.rs` | what the operator sees and confirms before anything is written |
 //! | `side.rs`, `feed.rs` | requests to one cluster, and its stream of changes |
 //! | `source.rs` | a cluster or a backup to read from |
-//! | `record.rs`, `target.rs` | the record, and the fenced transactions that carry it |
+//! | `../kv/copy_record.rs`, `target.rs` | the record, and the fenced transactions that carry it |
 //! | `guard.rs` | notices other writers on the target |
 //! | `pairs.rs`, `sync.rs` | compares both sides in key order, and writes the difference |
 //! | `follow.rs`, `metrics.rs` | applies changes as they happen, and reports the lag |
@@ -38,7 +38,6 @@ mod machine;
 mod metrics;
 mod pairs;
 mod plan;
-mod record;
 mod revisions;
 mod run;
 mod side;
@@ -48,8 +47,8 @@ mod steps;
 mod sync;
 mod target;
 
+use crate::kv::copy_record::NotARecord;
 use crate::undo::{ArchiveFailure, ArchiveTarget, Backup, BackupKey, RecordsLocation};
-pub(crate) use record::{BOOKKEEPING, RECORDS, describe_record, standby_prefix};
 use rusd_ctl::exit::{Exit, FAILED};
 use rusd_ctl::native::NativeCommand;
 use std::collections::HashMap;
@@ -138,6 +137,12 @@ impl From<Stop> for Exit {
 impl From<Exit> for Stop {
     fn from(exit: Exit) -> Self {
         Self::Failed(exit.to_string())
+    }
+}
+
+impl From<NotARecord> for Stop {
+    fn from(error: NotARecord) -> Self {
+        Self::Refused(error.to_string())
     }
 }
 

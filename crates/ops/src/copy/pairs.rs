@@ -4,6 +4,7 @@
 use super::Step;
 use super::side::{Listing, Side, is_oversized};
 use super::source::{Source, SourceKeys};
+use crate::kv::range::KeyRange;
 use crate::undo::pairs::Pair;
 use rusd_client::pb::KeyValue;
 use rusd_ctl::client::RpcError;
@@ -126,4 +127,35 @@ async fn load<'a>(
 
 fn pair_bytes((wanted, found): &Pair) -> usize {
     wanted.iter().chain(found).map(|kv| kv.key.len() + kv.value.len()).sum()
+}
+
+/// Where an interrupted walk through the keys continues.
+#[derive(Debug, Default)]
+pub enum Position {
+    #[default]
+    Start,
+    At(Vec<u8>),
+    End,
+}
+
+impl Position {
+    /// An empty batch is the last one.
+    pub fn after(batch: &[Pair]) -> Self {
+        key_after(batch).map_or(Self::End, Self::At)
+    }
+
+    /// The first key that is left to do.
+    pub fn first(&self, keys: &KeyRange) -> Option<Vec<u8>> {
+        match self {
+            Self::Start => Some(keys.key.clone()),
+            Self::At(key) => Some(key.clone()),
+            Self::End => None,
+        }
+    }
+}
+
+/// The lowest key that comes after all of a batch.
+pub fn key_after(batch: &[Pair]) -> Option<Vec<u8>> {
+    let last = batch.iter().rev().find_map(|(wanted, found)| wanted.as_ref().or(found.as_ref()))?;
+    Some([&last.key[..], &[0]].concat())
 }

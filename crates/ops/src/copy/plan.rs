@@ -6,12 +6,12 @@ use super::cli::{Mode, Request};
 use super::cut_over::{Fence, has_unreliable_watches, observe_quiet};
 use super::freeze::{Freeze, without_authentication};
 use super::machine::Revisions;
-use super::record::{RECORDS, Record};
 use super::side::{Side, check_header};
 use super::source::Source;
 use super::target::{self, Found, foreign_write};
 use super::{Step, Stop, counted, feed, say, space, sync};
-use crate::raise::{NEEDS_COMPACTION, Raising};
+use crate::kv::copy_record::{RECORDS, Record};
+use crate::kv::raise::{NEEDS_COMPACTION, Raising};
 use rusd_gocompat::{format_size, quote};
 
 /// The margin of the revision for a copy that soon ends. A gap of this size can be closed on the

@@ -1,14 +1,14 @@
-//! Keeps the target's revisions above the source's; `crate::raise` says why.
+//! Keeps the target's revisions above the source's; `crate::kv::raise` says why.
 //!
 //! The target's revision is raised before the first key is written, with a margin because the
 //! source goes on. If the source has used up the margin by the end of the copy, the target is
 //! raised again, and the older keys are rewritten. A standby waits with that until it is needed.
 
-use super::record::Record;
 use super::side::Side;
 use super::target::{Target, touch};
 use super::{Step, space};
-use crate::raise::{MAX_WRITTEN_GAP, Raising};
+use crate::kv::copy_record::Record;
+use crate::kv::raise::{MAX_WRITTEN_GAP, Raising};
 use rusd_ctl::print::stderr_line;
 use std::time::Duration;
 

@@ -1,14 +1,13 @@
 //! Requests to one cluster. They keep to `--rate`, and back off while the cluster is overloaded.
 //! Any other failure is left to the caller, which must check the source again after an outage.
 
-use super::record::BOOKKEEPING;
 use super::{Step, Stop, replaced};
-use crate::backoff::with_backoff;
-use crate::raise::{RaiseError, Raiser, Raising, WITHOUT_CALL};
-use crate::undo::cli::KeyRange;
-use crate::undo::cluster::Cluster;
+use crate::kv::backoff::{is_transient, with_backoff};
+use crate::kv::cluster::Cluster;
+use crate::kv::copy_record::BOOKKEEPING;
+use crate::kv::raise::{RaiseError, Raiser, Raising, WITHOUT_CALL};
+use crate::kv::range::KeyRange;
 use crate::undo::limits::NO_SPACE;
-use crate::undo::write::is_transient;
 use futures::{StreamExt, TryStreamExt, stream};
 use prost::Message;
 use rusd_client::pb::revisions::{IdentifyRequest, IdentifyResponse};

@@ -1,8 +1,8 @@
 //! What is copied: a cluster, or the keys of a backup.
 
-use super::record::BOOKKEEPING;
 use super::side::{Listing, Side};
 use super::{LeaseTtls, Step, Stop};
+use crate::kv::copy_record::BOOKKEEPING;
 use crate::undo::Backup;
 use crate::undo::spool::{Changes, Spool};
 use rusd_client::pb::{Event, KeyValue};

@@ -8,7 +8,7 @@ use super::pairs::Pairs;
 use super::side::Side;
 use super::source::Source;
 use super::{Step, Stop, say};
-use crate::undo::cli::KeyRange;
+use crate::kv::range::KeyRange;
 use rusd_client::pb::alarm_request::AlarmAction;
 use rusd_client::pb::inspect::{PrefixesRequest, PrefixesResponse};
 use rusd_client::pb::limits::{Kind, ListRequest, ListResponse};

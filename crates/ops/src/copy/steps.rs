@@ -6,11 +6,12 @@ use super::follow::Follower;
 use super::leases::Leases;
 use super::machine::{Action, Keys, LeaseKind, Lineage, Revisions, State, next_step};
 use super::metrics::Metrics;
+use super::pairs::Position;
 use super::plan::Plan;
 use super::source::Source;
 use super::target::Target;
 use super::{Step, Stop, counted, lineage, revisions, say, sync};
-use crate::raise::{MAX_WRITTEN_GAP, Raising, WIDE_MARGIN};
+use crate::kv::raise::{MAX_WRITTEN_GAP, Raising, WIDE_MARGIN};
 use rusd_ctl::print::stderr_escaped;
 use rusd_gocompat::quote;
 
@@ -33,8 +34,8 @@ pub struct Copier<'a> {
 #[derive(Default)]
 pub struct Memory {
     /// The keys at which the comparison of old keys, and the deletions, continue.
-    checked: sync::Position,
-    trimmed: [sync::Position; 2],
+    checked: Position,
+    trimmed: [Position; 2],
     difference: sync::Difference,
     /// Whether the changes after the record's revision cannot be applied one by one.
     needs_pass: bool,
@@ -247,7 +248,7 @@ impl<'a> Copier<'a> {
             ));
         }
         if record.needs_compaction {
-            say(crate::raise::advise_compaction(record.raised));
+            say(crate::kv::raise::advise_compaction(record.raised));
         }
         if self.source.is_none() {
             say("Keep the clients away from the old source, and restart them with this address.");

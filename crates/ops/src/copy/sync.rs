@@ -5,12 +5,11 @@
 //! second pass makes it exact. That one is quick, since it reads only the values that have changed.
 
 use super::leases::Leases;
-use super::pairs::Pairs;
+use super::pairs::{Pairs, Position, key_after};
 use super::side::Side;
 use super::source::Source;
 use super::target::{Target, delete, put};
 use super::{Step, Stop, lineage};
-use crate::undo::cli::KeyRange;
 use crate::undo::pairs::Pair;
 use crate::undo::plan::kubernetes_kind;
 use crate::undo::progress::Progress;
@@ -87,37 +86,6 @@ pub async fn compare(
             }
         }
     }
-}
-
-/// Where an interrupted walk through the keys continues.
-#[derive(Debug, Default)]
-pub enum Position {
-    #[default]
-    Start,
-    At(Vec<u8>),
-    End,
-}
-
-impl Position {
-    /// An empty batch is the last one.
-    pub fn after(batch: &[Pair]) -> Self {
-        key_after(batch).map_or(Self::End, Self::At)
-    }
-
-    /// The first key that is left to do.
-    pub fn first(&self, keys: &KeyRange) -> Option<Vec<u8>> {
-        match self {
-            Self::Start => Some(keys.key.clone()),
-            Self::At(key) => Some(key.clone()),
-            Self::End => None,
-        }
-    }
-}
-
-/// The lowest key that comes after all of a batch.
-fn key_after(batch: &[Pair]) -> Option<Vec<u8>> {
-    let last = batch.iter().rev().find_map(|(wanted, found)| wanted.as_ref().or(found.as_ref()))?;
-    Some([&last.key[..], &[0]].concat())
 }
 
 /// Writes differences to the target.

@@ -6,11 +6,11 @@
 //! - A transaction whose response was lost cannot be applied after a later one.
 
 use super::guard::{self, Guard};
-use super::record::{BOOKKEEPING, RECORDS, Record, owner_key, record_key};
 use super::side::Side;
 use super::space::{self, Space};
 use super::{RETRY_DELAY, Step, Stop};
-use crate::undo::cli::KeyRange;
+use crate::kv::copy_record::{BOOKKEEPING, RECORDS, Record, owner_key, record_key};
+use crate::kv::range::KeyRange;
 use crate::undo::write::is_too_large;
 use prost::Message;
 use rusd_client::pb::compare::{CompareResult, CompareTarget, TargetUnion};

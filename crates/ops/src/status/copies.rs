@@ -2,7 +2,7 @@
 //! to them. Only a user who may read the copier's keys gets these notes.
 
 use super::inspector::Inspector;
-use crate::copy::{RECORDS, describe_record};
+use crate::kv::copy_record::{RECORDS, describe_record};
 use rusd_client::pb::RangeRequest;
 use rusd_ctl::client::prefix_end;
 use rusd_health::Cluster;

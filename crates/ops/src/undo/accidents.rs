@@ -1,8 +1,8 @@
 //! Plain `rusd undo`: lists the recent accidents of a Kubernetes cluster.
 
-use super::cluster::Cluster;
 use super::past::Past;
 use super::removals::Origin;
+use crate::kv::cluster::Cluster;
 use rusd_ctl::exit::{FAILED, Outcome, fail};
 use rusd_ctl::print::{Format, OutputBuffer};
 use rusd_gocompat::{escape_json, escape_unprintable};

@@ -2,7 +2,7 @@
 //! format this crate does not know.
 
 use super::backup::{Backup, BackupKey};
-use super::cli::KeyRange;
+use crate::kv::range::KeyRange;
 use rusd_ctl::args::Flags;
 use rusd_ctl::exit::{FAILED, Outcome, fail};
 use rusd_ctl::native::USAGE_ERROR;

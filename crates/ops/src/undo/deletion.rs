@@ -8,10 +8,10 @@
 //! ```
 
 use super::backup::BackupKey;
-use super::cli::KeyRange;
-use super::cluster::Cluster;
 use super::records::{RecordSink, RecordSource};
 use super::replay::{self, ReplayEnd};
+use crate::kv::cluster::Cluster;
+use crate::kv::range::KeyRange;
 use rusd_client::pb::{Event, KeyValue, WatchCreateRequest};
 use rusd_ctl::client::COMPACTED;
 use rusd_ctl::exit::{FAILED, Outcome, fail};

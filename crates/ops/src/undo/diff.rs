@@ -2,14 +2,14 @@
 //! `rusd history` lists them.
 
 use super::archive::{self, Archive, ArchiveTarget};
-use super::cli::KeyRange;
-use super::cluster::{Cluster, Pages};
 use super::key_history::RevisionTime;
 use super::pairs::{Batch, OldKeys, Pair, Pairs, fetch_values, is_same};
 use super::plan::Confirmation;
 use super::progress::Progress;
 use super::target::{self, RevisionTimes, times};
 use super::value_diff::DiffOptions;
+use crate::kv::cluster::{Cluster, Pages};
+use crate::kv::range::KeyRange;
 use rusd_client::pb::KeyValue;
 use rusd_ctl::args::Flags;
 use rusd_ctl::exit::{FAILED, Outcome, fail};

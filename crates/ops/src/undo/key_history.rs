@@ -3,11 +3,11 @@
 //! change can be diffed against its predecessor.
 
 use super::archive::{Archive, HistoryStep};
-use super::cli::KeyRange;
-use super::cluster::Cluster;
 use super::replay::{self, ReplayEnd};
 use super::target::{RevisionTimes, age, times};
 use super::value_diff::DiffOptions;
+use crate::kv::cluster::Cluster;
+use crate::kv::range::KeyRange;
 use chrono::{DateTime, SecondsFormat, Utc};
 use rusd_client::pb::event::EventType;
 use rusd_client::pb::{Event, KeyValue, WatchCreateRequest};

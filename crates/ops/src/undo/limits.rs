@@ -1,9 +1,9 @@
 //! Names the operator's limits when one of them stops a command. Their errors are etcd's, which
 //! say nothing about limits.
 
-use super::cli::KeyRange;
-use super::cluster::Cluster;
-use crate::backoff::BUSY;
+use crate::kv::backoff::BUSY;
+use crate::kv::cluster::Cluster;
+use crate::kv::range::KeyRange;
 use rusd_client::pb::limits::{Kind, Limit, ListRequest, ListResponse};
 use rusd_ctl::client::method;
 use rusd_ctl::exit::{Exit, Outcome};

@@ -12,7 +12,6 @@
 //! | `cli.rs` | the commands, their flags, and key range arguments |
 //! | `target.rs` | resolves the target revision, by number or by time |
 //! | `recent.rs` | lists recent deletions, if no revision is given |
-//! | `cluster.rs` | reads at fixed revisions |
 //! | `key_history.rs`, `diff.rs` | `rusd history` and `rusd diff` |
 //! | `value_diff.rs` | line diff of two values |
 //! | `pairs.rs` | merge join of two sorted key lists |
@@ -32,7 +31,6 @@ mod accidents;
 pub(crate) mod archive;
 mod backup;
 pub(crate) mod cli;
-pub(crate) mod cluster;
 mod deletion;
 mod diff;
 mod key_history;
@@ -61,10 +59,10 @@ pub use cli::ARCHIVE_FLAGS;
 pub use records::{OpenRecords, RecordSink, RecordSource, RecordSpan, RecordsLocation};
 pub use spool::scratch_directory;
 
-use crate::raise::{NEEDS_COMPACTION, Raiser, advise_compaction};
+use crate::kv::cluster::Cluster;
+use crate::kv::raise::{NEEDS_COMPACTION, Raiser, advise_compaction};
+use crate::kv::range::KeyRange;
 use crate::status::local::{FindLocal, apply_by_default};
-use cli::KeyRange;
-use cluster::Cluster;
 use plan::{Confirmation, Plan, RestoreOptions, Source};
 use rusd_ctl::Invocation;
 use rusd_ctl::client::quiet_client;

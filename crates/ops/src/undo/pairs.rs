@@ -2,8 +2,8 @@
 //! values; those are fetched in batches, and only for keys that differ.
 
 use super::backup::BackupKeys;
-use super::cli::KeyRange;
-use super::cluster::{Cluster, Pages};
+use crate::kv::cluster::{Cluster, Pages};
+use crate::kv::range::KeyRange;
 use rusd_client::pb::KeyValue;
 use rusd_ctl::args::Arg;
 use rusd_ctl::client::COMPACTED;

@@ -3,14 +3,14 @@
 
 use super::archive::{self, ArchiveTarget};
 use super::backup::BackupKey;
-use super::cli::KeyRange;
-use super::cluster::Cluster;
 use super::deletion::{self, USE_A_BACKUP};
 use super::plan::Confirmation;
 use super::progress::Progress;
 use super::records::{OpenRecords, RecordSink, RecordSource, RecordsLocation};
 use super::removals::{BATCH_VALUES, Origin};
 use super::target;
+use crate::kv::cluster::Cluster;
+use crate::kv::range::KeyRange;
 use crate::status::LocalBackup;
 use rusd_client::pb::{KeyValue, RangeRequest};
 use rusd_ctl::args::{Arg, Flags};

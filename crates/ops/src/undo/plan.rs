@@ -2,14 +2,14 @@
 //! keys that differ.
 
 use super::backup::BackupKeys;
-use super::cli::KeyRange;
-use super::cluster::{Cluster, Pages};
 use super::pairs::{Batch, OldKeys, Pair, Pairs, fetch_values, is_same};
 use super::progress::Progress;
 use super::spool::Spool;
 use super::txn_size::TxnSize;
 use super::value_diff::DiffOptions;
-use crate::copy::BOOKKEEPING;
+use crate::kv::cluster::{Cluster, Pages};
+use crate::kv::copy_record::BOOKKEEPING;
+use crate::kv::range::KeyRange;
 use rusd_client::pb::event::EventType;
 use rusd_client::pb::{Event, KeyValue};
 use rusd_ctl::args::{Arg, Flags, text};

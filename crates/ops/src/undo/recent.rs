@@ -1,12 +1,12 @@
 //! Lists recent deletions in a range, to help an operator choose the revision to restore.
 
 use super::accidents;
-use super::cli::KeyRange;
-use super::cluster::Cluster;
 use super::removals::Origin;
 use super::replay;
 use super::target::{RevisionTimes, age, times};
-use crate::copy::BOOKKEEPING;
+use crate::kv::cluster::Cluster;
+use crate::kv::copy_record::BOOKKEEPING;
+use crate::kv::range::KeyRange;
 use rusd_client::pb::KeyValue;
 use rusd_ctl::args::Arg;
 use rusd_ctl::exit::{Exit, FAILED, Outcome, fail};

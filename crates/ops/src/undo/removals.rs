@@ -2,12 +2,12 @@
 //! records, and the states before them. `rusd_kube::accidents` groups them.
 
 use super::backup::BackupKey;
-use super::cli::KeyRange;
-use super::cluster::Cluster;
 use super::deletion::{REPLAY_TIMEOUT, USE_A_BACKUP};
 use super::records::{RecordSink, RecordSource};
 use super::replay;
 use super::target;
+use crate::kv::cluster::Cluster;
+use crate::kv::range::KeyRange;
 use rusd_client::pb::KeyValue;
 use rusd_ctl::args::Arg;
 use rusd_ctl::client::COMPACTED;

@@ -1,8 +1,8 @@
 //! Replays key history with a watch that starts at a past revision. This also reveals whether a
 //! transaction with a lost response was applied, even if its keys were deleted again.
 
-use super::cli::KeyRange;
-use super::cluster::Cluster;
+use crate::kv::cluster::Cluster;
+use crate::kv::range::KeyRange;
 use rusd_client::pb::watch_create_request::FilterType;
 use rusd_client::pb::{Event, KeyValue, RangeRequest, WatchCreateRequest};
 use rusd_ctl::client::{COMPACTED, RpcError, Watcher};

@@ -1,8 +1,8 @@
 //! Output of a restore, as text or JSON: the plan, the confirmation prompt, and the result.
 
-use super::cli::KeyRange;
 use super::plan::{ChangeKind, Plan, Tally};
 use super::write::WriteSummary;
+use crate::kv::range::KeyRange;
 use rusd_ctl::args::Arg;
 use rusd_ctl::exit::{FAILED, Outcome, fail};
 use rusd_ctl::print::{Format, OutputBuffer, iec_bytes, json, stdout};

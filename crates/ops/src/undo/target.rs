@@ -1,9 +1,9 @@
 //! Resolves the target revision from a number or a time. etcd stores no timestamps, but rusd
 //! members sample their revision and keep the samples for a while.
 
-use super::cli::KeyRange;
-use super::cluster::Cluster;
 use super::plan::Confirmation;
+use crate::kv::cluster::Cluster;
+use crate::kv::range::KeyRange;
 use chrono::{SecondsFormat, Utc};
 use futures::stream::{FuturesUnordered, StreamExt};
 use rusd_ctl::args::Flags;

@@ -3,13 +3,13 @@
 //! is safe. One ABA case remains: a key that was restored and deleted again looks as absent as
 //! before, so history is checked too.
 
-use super::cluster::Cluster;
 use super::limits::NO_SPACE;
 use super::plan::Plan;
 use super::progress::{Progress, report_skipped};
 use super::replay;
 use super::txn_size::TxnSize;
-use crate::backoff::BUSY;
+use crate::kv::backoff::{BUSY, is_transient};
+use crate::kv::cluster::Cluster;
 use rusd_client::pb::compare::{CompareResult, CompareTarget, TargetUnion};
 use rusd_client::pb::event::EventType;
 use rusd_client::pb::request_op::Request;
@@ -17,13 +17,12 @@ use rusd_client::pb::{
     Compare, DeleteRangeRequest, Event, KeyValue, PutRequest, RequestOp, TxnRequest,
 };
 use rusd_ctl::args::Arg;
-use rusd_ctl::client::{DEADLINE_EXCEEDED, LEASE_NOT_FOUND, RpcError, TOO_LARGE, TOO_MANY_OPS};
+use rusd_ctl::client::{LEASE_NOT_FOUND, RpcError, TOO_LARGE, TOO_MANY_OPS};
 use rusd_ctl::exit::{FAILED, Outcome, fail};
 use rusd_ctl::print::Format;
 use std::collections::{BTreeMap, HashMap};
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
-use tonic::Code;
 
 /// Gives up after this long without a successful request. Elections take less.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(30);
@@ -329,14 +328,6 @@ pub fn is_too_large(failure: &RpcError) -> bool {
     failure.is(TOO_MANY_OPS)
         || failure.is(TOO_LARGE)
         || failure.text.contains("message larger than max")
-}
-
-/// Whether a retry may succeed: after an election, or on another member.
-pub fn is_transient(failure: &RpcError) -> bool {
-    let is_busy = failure.is(BUSY) || failure.is(DEADLINE_EXCEEDED);
-    failure.is_timeout
-        || is_busy
-        || matches!(failure.code, Code::Unavailable | Code::DeadlineExceeded | Code::Cancelled)
 }
 
 /// Builds the transaction that applies a group atomically.

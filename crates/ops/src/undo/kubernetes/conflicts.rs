@@ -6,7 +6,7 @@ use super::intent::{is_erased_on_release, names_its_node};
 use super::live;
 use super::object::{DEFINITIONS, Object, items, string};
 use super::request::Request;
-use crate::undo::cluster::Cluster;
+use crate::kv::cluster::Cluster;
 use rusd_ctl::exit::Outcome;
 use rusd_kube::{Key, encryption};
 use serde_json::Value;

@@ -4,7 +4,7 @@ use super::live;
 use super::object::{Object, OwnerReference};
 use super::request::{Request, excludes};
 use super::scope::Scope;
-use crate::undo::cluster::Cluster;
+use crate::kv::cluster::Cluster;
 use crate::undo::past::Past;
 use crate::undo::write::read_current;
 use rusd_ctl::args::text;

@@ -1,8 +1,8 @@
 //! Reads of the cluster's current state. Without a cluster, nothing exists.
 
 use super::object::Object;
-use crate::undo::cli::KeyRange;
-use crate::undo::cluster::{Cluster, DEFAULT_MAX_TXN_OPS, Pages};
+use crate::kv::cluster::{Cluster, DEFAULT_MAX_TXN_OPS, Pages};
+use crate::kv::range::KeyRange;
 use crate::undo::deletion::is_marked;
 use crate::undo::removals::BATCH_VALUES;
 use crate::undo::write::read_current;

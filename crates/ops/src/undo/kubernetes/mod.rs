@@ -32,10 +32,10 @@ mod uid;
 
 pub use request::is_requested;
 
-use super::cli::KeyRange;
 use super::past::{Past, prefer_local_backup};
 use super::plan::Confirmation;
 use super::{OpenRecords, accidents, connect, format, limits, recent};
+use crate::kv::range::KeyRange;
 use crate::status::local::{FindLocal, apply_by_default};
 use graph::Graph;
 use health::Health;

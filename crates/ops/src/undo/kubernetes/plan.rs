@@ -5,7 +5,7 @@ use super::graph::Graph;
 use super::object::Object;
 use super::request::{Request, excludes};
 use super::{intent, live, uid};
-use crate::undo::cluster::Cluster;
+use crate::kv::cluster::Cluster;
 use rusd_ctl::exit::{FAILED, Outcome, fail};
 use rusd_kube::kinds::{Policy, Trait};
 use serde::Serialize;

@@ -2,8 +2,8 @@
 
 use super::live;
 use super::object::{DEFINITIONS, Object, items, string};
-use crate::undo::cli::KeyRange;
-use crate::undo::cluster::{Cluster, Pages};
+use crate::kv::cluster::{Cluster, Pages};
+use crate::kv::range::KeyRange;
 use crate::undo::plan::{Confirmation, RestoreOptions};
 use crate::undo::replay::{DELETIONS, retained};
 use rusd_client::pb::KeyValue;

@@ -3,7 +3,7 @@
 
 use super::live;
 use super::request::Request;
-use crate::undo::cluster::Cluster;
+use crate::kv::cluster::Cluster;
 use crate::undo::deletion::USE_A_BACKUP;
 use crate::undo::past::{MAX_SELECTED_BYTES, Past, too_large};
 use rusd_client::pb::KeyValue;

@@ -10,10 +10,10 @@
 //! rusd raises its revision with one call, and compacts only the range. On etcd each revision takes
 //! a write, and a compaction would also take the history of other tenants.
 
-use crate::backoff::with_backoff;
-use crate::copy::{BOOKKEEPING, RECORDS, standby_prefix};
-use crate::undo::cli::KeyRange;
-use crate::undo::cluster::Cluster;
+use super::backoff::with_backoff;
+use super::cluster::Cluster;
+use super::copy_record::{BOOKKEEPING, RECORDS, standby_prefix};
+use super::range::KeyRange;
 use futures::{TryStreamExt, stream};
 use prost::Message;
 use rusd_client::pb::revisions::{

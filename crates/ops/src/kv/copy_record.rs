@@ -5,11 +5,10 @@
 //! |---|---|
 //! | `owner/PREFIX` | nothing. Only the copier that wrote this key last may write. |
 //! | `record/PREFIX` | the [`Record`] |
-//! | `work/ID/lease/LEASE` | what stands for a lease of the source: see `leases.rs` |
-//! | `work/ID/padding` | nothing. It is written to use up revisions: see `revisions.rs`. |
+//! | `work/ID/lease/LEASE` | what stands for a lease of the source: see `copy/leases.rs` |
+//! | `work/ID/padding` | nothing. It is written to use up revisions: see `copy/revisions.rs`. |
 
-use super::{Step, Stop};
-use crate::undo::cli::KeyRange;
+use super::range::KeyRange;
 use chrono::{DateTime, SecondsFormat};
 use prost::Message;
 use rusd_client::pb::KeyValue;
@@ -89,11 +88,14 @@ pub struct Record {
     pub upstream: Vec<u64>,
 }
 
+/// A key below [`RECORDS`] with another value.
+#[derive(Debug, thiserror::Error)]
+#[error("the key {0} is not a copier's record")]
+pub struct NotARecord(String);
+
 impl Record {
-    pub fn read(kv: &KeyValue) -> Step<Self> {
-        Self::decode(&kv.value[..]).map_err(|_| {
-            Stop::Refused(format!("the target's key {} is not a copier's record", quote(&kv.key)))
-        })
+    pub fn read(kv: &KeyValue) -> Result<Self, NotARecord> {
+        Self::decode(&kv.value[..]).map_err(|_| NotARecord(quote(&kv.key)))
     }
 
     /// The prefix of the copy's other keys.

@@ -1,7 +1,7 @@
 //! Paginated MVCC reads at fixed revisions, so that concurrent writes do not affect the result.
 
-use super::cli::KeyRange;
-use super::write::is_transient;
+use super::backoff::is_transient;
+use super::range::KeyRange;
 use futures::{StreamExt, TryStreamExt, stream};
 use prost::Message;
 use rusd_client::pb::request_op::Request;

@@ -1,6 +1,6 @@
 //! Waits for a cluster that is overloaded, instead of adding to its load.
 
-use rusd_ctl::client::RpcError;
+use rusd_ctl::client::{Code, DEADLINE_EXCEEDED, RpcError};
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
@@ -29,4 +29,12 @@ where
             result => return result,
         }
     }
+}
+
+/// Whether a retry may succeed: after an election, or on another member.
+pub fn is_transient(failure: &RpcError) -> bool {
+    let is_busy = failure.is(BUSY) || failure.is(DEADLINE_EXCEEDED);
+    failure.is_timeout
+        || is_busy
+        || matches!(failure.code, Code::Unavailable | Code::DeadlineExceeded | Code::Cancelled)
 }
