@@ -5,7 +5,7 @@
 # planted-bugs.sh [NAME...]     without names, all bugs
 # planted-bugs.sh --build       only builds the binary
 #
-# A patch begins with a sentence that describes its bug. A line "Actor: NAME" gives every seed that
+# A patch begins with a sentence that describes its bug. A line "Actor: NAME" chooses the seeds' only
 # actor. The bug of vote-not-saved.patch is active only if PLANTED_VOTE_NOT_SAVED is set, and so on.
 # So one build serves all patches. They are applied to a copy of the files in target/planted.
 set -uo pipefail
@@ -28,11 +28,11 @@ build() {
 try() { # try NAME: prints the seed that finds the bug, and the violation
     local actor seed variable=PLANTED_${1^^} log=$out/$1.log
     actor=$(sed -n 's/^Actor: //p' "tests/sim/planted/$1.patch") || return
-    env "${variable//-/_}=1" SIM_STOP=1 make sim ACTOR="$actor" SEED=1 SEEDS="${SEEDS:-100}" >"$log" 2>&1
+    env "${variable//-/_}=1" SIM_STOP=1 make sim ACTOR="${actor:-none}" SEED=1 SEEDS="${SEEDS:-100}" >"$log" 2>&1
     seed=$(sed -n 's/^seed \([0-9]*\): .*FAILED$/\1/p' "$log" | sort -n | head -n 1)
     [ -n "$seed" ] || { echo "no seed has found it" && return 1; }
     echo -n "seed $seed: $(grep -A1 "^seed $seed: " "$log" | sed -E '1d; s/.*(VIOLATION |panicked at)//' | cut -c-160)"
-    make sim ACTOR="$actor" SEED="$seed" SEEDS=1 >>"$log" 2>&1 ||
+    make sim ACTOR="${actor:-none}" SEED="$seed" SEEDS=1 >>"$log" 2>&1 ||
         { echo "; but that seed fails without the bug too" && return 1; }
     echo
 }

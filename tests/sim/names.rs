@@ -11,7 +11,7 @@ const SILENT_HOST: Host = 200;
 const EMPTY_HOST: Host = 201;
 
 #[derive(Clone, Copy, Debug, PartialEq)]
-enum NameFault {
+pub enum NameFault {
     /// Each name leads to another member.
     Swapped,
     /// The names lead to addresses that no member has any more.
@@ -46,9 +46,13 @@ pub fn publish(cluster: &Cluster) {
 
 pub async fn episode(cluster: &Cluster) {
     use NameFault::*;
+    let faults = [Swapped, Swapped, Stale, Silent, Slow, DroppingAddress, ExtraAddress];
+    episode_of(cluster, cluster.pick(&faults)).await;
+}
+
+pub async fn episode_of(cluster: &Cluster, fault: NameFault) {
+    use NameFault::*;
     checks::recovery(cluster).await;
-    let fault =
-        cluster.pick(&[Swapped, Swapped, Stale, Silent, Slow, DroppingAddress, ExtraAddress]);
     let members = cluster.members();
     let next = |seat| host(*members.iter().find(|other| **other > seat).unwrap_or(&members[0]));
     let right = with_records(cluster, |seat| vec![host(seat)]);

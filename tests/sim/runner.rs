@@ -6,7 +6,7 @@
 //! | `SEED` | that seed, and its timeline is printed |
 //! | `SIM_SEEDS` or `SIM_MINUTES` | a batch on all cores, from `SEED` or a random seed on |
 //! | `SIM_REPLAY=1` | each seed twice, and the traces must be equal |
-//! | `SIM_ACTOR` | that actor in every world that suits it |
+//! | `SIM_ACTOR` | only that actor, or `none`, in every world that suits it |
 //! | `SIM_FORMER` | this binary of the previous release as some members, in some seeds |
 //! | `SIM_STOP=1` | a batch that ends at its first failure |
 
@@ -186,8 +186,11 @@ fn batch(seeds: impl Iterator<Item = u64> + Send, time: Duration, replays: bool)
     println!("\nseeds whose logs show each command:");
     applied.iter().for_each(|(command, count)| println!("{count:>7} {command}"));
     let mut is_covered = true;
+    let is_whole = std::env::var("SIM_ACTOR").unwrap_or_default().is_empty();
     for (counts, seeds_min) in [(&reached, COVERAGE_SEEDS_MIN), (&applied, COMMAND_SEEDS_MIN)] {
-        for (name, _) in counts.iter().filter(|(_, count)| seeds >= seeds_min && **count == 0) {
+        for (name, _) in
+            counts.iter().filter(|(_, count)| is_whole && seeds >= seeds_min && **count == 0)
+        {
             println!("FAILED: no seed has reached {name:?}");
             is_covered = false;
         }

@@ -24,19 +24,25 @@ pub const HISTORY_FILE: &str = "history.txt";
 /// One fault in the product often causes hundreds of violations.
 const PRINTED_VIOLATIONS_MAX: usize = 10;
 
-/// Returns whether the run has passed. No member gets one of `unknown_flags`, and `forced_actor`
-/// runs wherever it can.
-pub fn run(seed: u64, unknown_flags: &str, forced_actor: &str, has_former_release: bool) -> bool {
+/// Returns whether the run has passed. No member gets one of `unknown_flags`, and `focus` may
+/// name the only actor.
+pub fn run(seed: u64, unknown_flags: &str, focus: &str, has_former_release: bool) -> bool {
     let mut random = StdRng::seed_from_u64(seed);
     let mut world = World::draw(&mut random);
-    let backup = Backup::add_to(&mut world, seed, unknown_flags);
+    let backup =
+        focus.is_empty().then(|| Backup::add_to(&mut world, seed, unknown_flags)).flatten();
     // Not drawn, so that the other seeds keep their runs.
     world.has_damage = seed % 3 == 2 && world.members >= 3;
     if world.has_damage {
         world.changes.retain(|change| change.adds());
     }
     world.has_former_members &= has_former_release;
-    actors::add_to(&mut world, &mut random, forced_actor);
+    if focus.is_empty() {
+        actors::add_to(&mut world, &mut random);
+    } else if !actors::focus_on(&mut world, focus) {
+        println!("this world does not suit the actor {focus}");
+        return true;
+    }
     if let Some(tokens) = world.tokens {
         world.flags.extend(security::set_up(world.seats.len(), tokens));
     }
@@ -49,7 +55,7 @@ pub fn run(seed: u64, unknown_flags: &str, forced_actor: &str, has_former_releas
             () = cluster.supervise() => {}
             () = checks::monitor(&cluster) => {}
             Some(()) = OptionFuture::from(backup.as_ref().map(Backup::serve)) => {}
-            () = drive(&cluster, backup.as_ref(), seed) => {}
+            () = drive(&cluster, backup.as_ref(), seed, focus.is_empty()) => {}
         }
     });
     !cluster.has_violations()
@@ -66,7 +72,7 @@ fn describe_host() {
     println!("entropy {:016x} in {}", u64::from_le_bytes(entropy), paths.join(" or "));
 }
 
-async fn drive(cluster: &Cluster, backup: Option<&Backup>, seed: u64) {
+async fn drive(cluster: &Cluster, backup: Option<&Backup>, seed: u64, checks_service: bool) {
     let world = &cluster.world;
     if !world.has_early_faults {
         checks::recovery(cluster).await;
@@ -99,7 +105,7 @@ async fn drive(cluster: &Cluster, backup: Option<&Backup>, seed: u64) {
         backup.check(cluster).await;
     }
     actors::run_in_turn(cluster, Phase::Afterwards).await;
-    if !cluster.has_violations() {
+    if checks_service && !cluster.has_violations() {
         service::check(cluster, seed, episode(cluster, true)).await;
     }
     if !cluster.has_violations() {

@@ -13,6 +13,8 @@ use rusd_sim::protocol::{Link, MICROSECOND, MILLISECOND, Machine, Nanos};
 use rusd_testkit::linearizability::recording::Load;
 use std::time::Duration;
 
+/// More than the largest of the small thresholds for a snapshot.
+pub const MISSED_WRITES: usize = 64;
 /// The election timeouts of a world in which they differ, in ascending order.
 const MIXED_ELECTION_MILLIS: [u64; 3] = [500, 1000, 2500];
 

@@ -3,8 +3,9 @@
 
 use super::{Actor, Phase};
 use crate::checks::{self, REQUEST_TIMEOUT, RETRY_DELAY};
-use crate::cluster::{Cluster, client_url, directory, metric, name, request, until_ok};
+use crate::cluster::{Cluster, client_url, connect, directory, metric, name, request, until_ok};
 use crate::scenario::episode;
+use crate::world::MISSED_WRITES;
 use rusd::pb::repair::AcceptMajorityRequest;
 use rusd::pb::repair::repair_client::RepairClient;
 use rusd_sim::protocol::Command;
@@ -57,6 +58,9 @@ async fn run(cluster: &Cluster) {
         () = episode(cluster, false) => {}
         () = others_write => {}
     }
+    if cluster.chance(0.5) {
+        fall_behind(cluster, seat).await;
+    }
     let read =
         async || request(seat, REQUEST_TIMEOUT, async |client| client.read(KEY, true).await).await;
     if let Ok(value) = read().await {
@@ -98,6 +102,18 @@ async fn diverge(cluster: &Cluster, seat: usize) -> bool {
     cluster.seats[seat].differs.set(has_changed);
     cluster.restart(seat);
     has_changed
+}
+
+/// Keeps the member down until the others have purged the entries that it lacks.
+async fn fall_behind(cluster: &Cluster, seat: usize) {
+    cluster.stop(seat, Command::Kill);
+    // The leader keeps its log for a follower until it takes it for gone.
+    sleep(cluster.world.detection_time()).await;
+    let other = cluster.members().into_iter().find(|other| *other != seat).expect("three members");
+    let writer = connect(other, REQUEST_TIMEOUT);
+    futures::future::join_all((0..MISSED_WRITES).map(|_| writer.put("other/alive", "yes"))).await;
+    sleep(cluster.world.election_timeout * 3).await;
+    cluster.restart(seat);
 }
 
 async fn accept_majority(seat: usize) -> bool {

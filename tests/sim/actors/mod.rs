@@ -1,6 +1,7 @@
 //! The workloads that only some seeds have. Each is a file with its clients and its property, and a
 //! line in [`ACTORS`].
 
+mod addresses;
 mod administration;
 mod certificates;
 mod client_links;
@@ -22,6 +23,7 @@ use crate::world::World;
 use futures::future::{LocalBoxFuture, join_all};
 use rand::RngExt;
 use rand::rngs::StdRng;
+use std::time::Duration;
 
 /// Those of one phase that run in turn do so in this order.
 const ACTORS: &[Actor] = &[
@@ -32,6 +34,7 @@ const ACTORS: &[Actor] = &[
     scheduled_backups::ACTOR,
     client_links::ACTOR,
     certificates::ACTOR,
+    addresses::ACTOR,
     sleepers::ACTOR,
     divergence::ACTOR,
     raises::ACTOR,
@@ -63,17 +66,30 @@ pub struct Actor {
     pub run: for<'a> fn(&'a Cluster) -> LocalBoxFuture<'a, ()>,
 }
 
-/// Chooses the actors of a world. The one named `forced` runs wherever it can.
-pub fn add_to(world: &mut World, random: &mut StdRng, forced: &str) {
-    assert!(
-        forced.is_empty() || ACTORS.iter().any(|actor| actor.name == forced),
-        "no actor {forced}"
-    );
+/// Chooses the actors of a world.
+pub fn add_to(world: &mut World, random: &mut StdRng) {
     for actor in ACTORS {
-        if (random.random_bool(actor.share) || actor.name == forced) && (actor.prepare)(world) {
+        if random.random_bool(actor.share) && (actor.prepare)(world) {
             world.actors.push(actor);
         }
     }
+}
+
+/// Reduces a world to one actor, or to `none`, so that its seeds are quick. Returns whether the
+/// world suits that actor.
+pub fn focus_on(world: &mut World, name: &str) -> bool {
+    let chosen = ACTORS.iter().find(|actor| actor.name == name);
+    assert!(chosen.is_some() || name == "none", "no actor {name}");
+    // The recorded clients cannot log in without `users`.
+    for actor in ACTORS.iter().filter(|actor| [users::ACTOR.name, name].contains(&actor.name)) {
+        if (actor.prepare)(world) {
+            world.actors.push(actor);
+        }
+    }
+    if chosen.is_some_and(|actor| actor.phase != Phase::DuringFaults) {
+        world.duration = Duration::ZERO;
+    }
+    chosen.is_none() || world.actors.iter().any(|actor| actor.name == name)
 }
 
 fn of_phase(cluster: &Cluster, phase: Phase) -> impl Iterator<Item = &&'static Actor> {

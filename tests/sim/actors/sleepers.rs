@@ -6,6 +6,7 @@ use super::{Actor, Phase};
 use crate::checks::{self, RETRY_DELAY};
 use crate::cluster::{Cluster, connect, host, name, until_ok, until_ok_at};
 use crate::faults;
+use crate::world::MISSED_WRITES;
 use rusd::pb::etcdserverpb::RangeRequest;
 use rusd_sim::protocol::{Command, Link};
 use rusd_testkit::client::Client;
@@ -21,8 +22,6 @@ pub const ACTOR: Actor = Actor {
 };
 
 const KEY: &str = "other/sleeper";
-/// More than the largest of the small thresholds for a snapshot.
-const MISSED_WRITES: usize = 64;
 
 async fn run(cluster: &Cluster) {
     let members = cluster.members();
