@@ -169,3 +169,16 @@ async fn a_frozen_source_is_thawed_for_a_late_write_but_not_after_another_move()
     assert_refuses(&mut second, "The source stays read-only").await;
     assert!(!tenant_can_write(&source, "/blue/b"));
 }
+
+#[tokio::test]
+async fn without_a_freeze_it_asks_about_permissions_on_both_sides() {
+    let flags = ["--bcrypt-cost=4"];
+    let (open, secured) = tokio::join!(start(Kind::Rusd, 1, &[]), start(Kind::Rusd, 1, &flags));
+    tokio::join!(fill(&open, "/green/", 1), fill(&secured, "/blue/", 1));
+    let [user, password] = add_tenant(&secured);
+    let outbound = [&from(&secured), &to(&open), PREFIX, &user, &password, "--cut-over"];
+    expect(&outbound, 1, "can still write to the source");
+    let [user, password] = [user, password].map(|flag| flag.replacen("from", "to", 1));
+    let inbound = [&from(&open), &to(&secured), "--prefix=/green/", &user, &password, "--cut-over"];
+    expect(&inbound, 1, "only root may write");
+}

@@ -154,3 +154,20 @@ async fn a_watch_that_came_before_the_keys_is_compacted() {
     expect(&[&from(&source), &to(&target), PREFIX], 0, "Compared 300 keys");
     assert!(early.responses.message().await.unwrap().unwrap().compact_revision > 100_000);
 }
+
+#[tokio::test]
+async fn a_namespace_does_not_hide_the_other_tenants_history() {
+    let (source, target) = tokio::join!(start(Kind::Rusd, 1, &[]), start(Kind::Rusd, 1, &[]));
+    fill(&source, "/blue/", 3).await;
+    let green = write(&target, vec![put("/green/key", "", 0)]).await;
+    raise(&target, 1_000_000).await;
+    let address = format!("127.0.0.1:{}", rusd_testkit::ports::free());
+    let mut proxy = Command::new(rusd());
+    proxy.args(["grpc-proxy", "start", "--namespace=inner", "--listen-addr", &address]);
+    proxy.args(["--endpoints", &target.endpoints()[0]]);
+    let mut proxy = Process::spawn(proxy, &target.root().join("proxy.log"));
+    proxy.wait_line("started gRPC proxy").await;
+    let flags = [&from(&source), &format!("--to=http://{address}"), PREFIX, "--yes"];
+    expect(&flags, 0, "run this on the target: etcdctl compact");
+    assert!(!is_compacted(&target, "/green/key", green).await);
+}

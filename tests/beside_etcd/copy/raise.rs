@@ -93,3 +93,25 @@ async fn a_compacted_range_survives_a_snapshot_and_stands_in_the_way_to_etcd() {
     target.terminate(0).await;
     run_tool(rusd(), &arguments);
 }
+
+#[tokio::test]
+async fn a_range_is_compacted_only_once_all_members_support_that() {
+    let mut target = Cluster::prepare(2, &[]);
+    target.members[1].environment.push(("RUSD_TEST_PROTOCOL".into(), "1-6".into()));
+    target.start_all();
+    let source = start(Kind::Rusd, 1, &[]).await;
+    target.wait_all().await;
+    tokio::join!(fill(&source, "/blue/", 3), fill(&target, "/green/", 3));
+    drop(follow(&source, &target, &[]).await);
+    let flags = [&to(&target), PREFIX, "--promote"];
+    expect(&flags, 1, "cannot compact these keys alone");
+    assert!(!is_compacted(&target, "/blue/", 2).await);
+
+    target.terminate(1).await;
+    target.members[1].environment.clear();
+    target.start(1);
+    let is_promoted =
+        || async { (run(command(&flags), TEST_TIMEOUT).code == Some(0)).then_some(()) };
+    eventually("a promotion without a question", is_promoted).await;
+    assert_copied(&source, &target, 2).await;
+}

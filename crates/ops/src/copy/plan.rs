@@ -72,9 +72,10 @@ impl Plan<'_> {
                 self.raising.check(wanted - current).map_err(|error| target.stop_raising(error))?;
             }
         }
-        if will_raise && target.compact_range(0).await? {
+        let will_compact = will_raise || record.needs_compaction;
+        if will_compact && target.compact_range(0).await? {
             say("The target's earlier history of these keys will be compacted.");
-        } else if will_raise || record.needs_compaction {
+        } else if will_compact {
             say(NEEDS_COMPACTION);
             // A follower runs unattended, and no client moves before a later command asks.
             self.needs_consent |= request.mode != Mode::Follow;

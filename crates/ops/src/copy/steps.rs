@@ -199,6 +199,11 @@ impl<'a> Copier<'a> {
 
     async fn hand_over(&mut self, leases: &mut Leases<'a>) -> Step {
         let Self { target, plan, request, .. } = self;
+        // The target may have been upgraded since the raise.
+        if target.record.needs_compaction {
+            target.record.needs_compaction =
+                !target.side.compact_range(target.record.raised).await?;
+        }
         if let Some((source, fence)) = self.source.zip(plan.fence.as_ref()) {
             let (keeps_floor, max_pause) = (plan.raises, request.max_pause);
             CutOver { source, target, leases, keeps_floor, max_pause }.run(fence).await?;
