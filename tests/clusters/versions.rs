@@ -24,7 +24,7 @@ async fn a_rolling_upgrade_mixes_two_protocol_versions() {
     let mut cluster = Cluster::running(3, &QUICK).await;
     for member in 0..3 {
         cluster.terminate(member).await;
-        announce(&mut cluster, member, "1-7");
+        announce(&mut cluster, member, "1-8");
         cluster.start(member);
         cluster.wait_ready(member).await;
         for asked in 0..3 {
@@ -45,7 +45,7 @@ async fn a_rolling_upgrade_mixes_two_protocol_versions() {
 async fn peers_without_a_common_version_are_rejected() {
     let mut cluster = Cluster::running(3, &QUICK).await;
     cluster.kill(2);
-    announce(&mut cluster, 2, "7-8");
+    announce(&mut cluster, 2, "8-9");
     cluster.start(2);
     let client = cluster.client(0);
     eventually("a refusal", || async {
@@ -58,7 +58,7 @@ async fn peers_without_a_common_version_are_rejected() {
 
     let joining = newcomer(&mut cluster, &QUICK);
     retry("added", || rusd_testkit::operator::add(&cluster, 0, joining, true)).await;
-    announce(&mut cluster, joining, "7-8");
+    announce(&mut cluster, joining, "8-9");
     start_joining(&mut cluster, joining, &[0, 1, 2]);
     let status = cluster.members[joining].process().wait().await;
     assert_eq!(status.code(), Some(1));
