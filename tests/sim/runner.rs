@@ -41,6 +41,7 @@ const RARE_PATHS: &[(&str, &str)] = &[
     ("refusal by a limit", "limits have refused"),
     ("quota reached", "the quota is reached"),
     ("revision raised", "the revision is raised"),
+    ("copy over a narrow link", "the copier's link is narrow"),
     ("copy ended", "a copy has ended"),
     ("copy stopped by a lost history", "has noticed a lost history"),
     ("crowd of writers", "a crowd has made 500 writes"),

@@ -8,12 +8,12 @@
 
 use super::{Actor, Phase};
 use crate::checks::{self, REQUEST_TIMEOUT, RETRY_DELAY};
-use crate::cluster::{Cluster, client_url, name, request, until_ok_at};
+use crate::cluster::{Cluster, client_url, host, name, request, until_ok_at};
 use crate::scenario::episode;
 use crate::{second_cluster, security};
 use rusd::pb::etcdserverpb as pb;
 use rusd::pb::mvccpb::KeyValue;
-use rusd_sim::protocol::{Command, TOOL_HOST};
+use rusd_sim::protocol::{Command, Link, MILLISECOND, TOOL_HOST};
 use rusd_testkit::client::Client;
 use std::cell::Cell;
 use tokio::time::sleep;
@@ -58,6 +58,9 @@ async fn run(cluster: &Cluster) {
     }
     until_ok_at(copy.source[0], async |client| client.put("blue/first", "").await).await;
     copy.write(8).await;
+    if is_inbound && cluster.chance(0.3) {
+        narrow_link(cluster).await;
+    }
     let mut saved = second.save().await;
     for _ in 0..cluster.between(1..4) {
         let disturbance = async {
@@ -87,6 +90,17 @@ async fn run(cluster: &Cluster) {
         println!("a copy has ended");
     }
     second.stop();
+}
+
+/// Puts the second cluster behind 500 kbit/s, with a value that takes longer than a timeout there.
+async fn narrow_link(cluster: &Cluster) {
+    println!("the copier's link is narrow");
+    let link = Link { latency: 150 * MILLISECOND, bytes_per_sec: 62_500, ..Link::default() };
+    let far = host(second_cluster::SEAT);
+    cluster.execute(Command::Link(TOOL_HOST, far, link));
+    cluster.execute(Command::Link(far, TOOL_HOST, link));
+    let put = async |client: Client| client.put("blue/0-large", vec![7; 800_000]).await;
+    until_ok_at(second_cluster::SEAT, put).await;
 }
 
 impl Copy<'_> {
