@@ -47,7 +47,9 @@ struct Copy<'a> {
 }
 
 async fn run(cluster: &Cluster) {
-    let is_inbound = cluster.chance(0.6);
+    // A member in an older storage format keeps its way back to an older release, so it can neither
+    // raise its revision nor compact a range.
+    let is_inbound = cluster.chance(0.8) && cluster.world.formats == [3];
     let (main, second) = (cluster.members(), vec![second_cluster::SEAT]);
     let (source, target) = if is_inbound { (second, main) } else { (main, second) };
     let copy = Copy { cluster, source, target, seen: Cell::new(0), is_rewound: Cell::new(false) };
