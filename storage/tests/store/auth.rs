@@ -139,7 +139,7 @@ async fn tokens_end_before_and_after_a_change_but_not_for_a_refused_one() {
     enable_auth(&mut member).await;
     let now = revision(&member);
     let (state, (sender, visible)) = (member.opened.state.clone(), std::sync::mpsc::channel());
-    let observe = move || sender.send(state.auth_revision()).unwrap();
+    let observe = move || sender.send(state.auth_revision()).expect("it listens");
     member.answers.on_token_change.get_or_init(|| Box::new(observe));
 
     let delete = |name: &str| Kind::UserDelete(UserDelete { name: name.into() });

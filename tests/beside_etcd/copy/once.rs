@@ -150,9 +150,12 @@ async fn a_watch_that_came_before_the_keys_is_compacted() {
     let (source, target) = tokio::join!(start(Kind::Rusd, 1, &[]), start(Kind::Rusd, 1, &[]));
     fill(&source, "/blue/", 300).await;
     let mut early = Events::from(&target, revision(&source).await + 1).await;
-    assert!(early.responses.message().await.unwrap().unwrap().created);
+    assert!(early.responses.message().await.expect("a response").expect("it goes on").created);
     expect(&[&from(&source), &to(&target), PREFIX], 0, "Compared 300 keys");
-    assert!(early.responses.message().await.unwrap().unwrap().compact_revision > 100_000);
+    assert!(
+        early.responses.message().await.expect("a response").expect("it goes on").compact_revision
+            > 100_000
+    );
 }
 
 #[tokio::test]

@@ -207,13 +207,20 @@ mod tests {
     /// The chunks of a stream with one large message.
     async fn chunks(version: Version) -> Vec<Bytes> {
         let message = SnapshotResponse { blob: vec![7; 100_000].into(), ..Default::default() };
-        let length = u32::try_from(message.encoded_len()).unwrap().to_be_bytes();
+        let length = u32::try_from(message.encoded_len()).expect("it is small").to_be_bytes();
         let framed = [&[0], &length[..], &message.encode_to_vec()].concat();
         let response = http::Response::new(ResponseBody::Web(framed.into()));
-        let method = super::super::routes::find("/v3/maintenance/snapshot").unwrap();
-        let permit = Arc::new(Semaphore::new(1)).try_acquire_owned().unwrap();
+        let method = super::super::routes::find("/v3/maintenance/snapshot").expect("a route");
+        let permit = Arc::new(Semaphore::new(1)).try_acquire_owned().expect("it is free");
         let json = JsonResponse::new(response, method, CancellationToken::new(), permit);
-        json.over(version).send().await.into_body().into_data_stream().try_collect().await.unwrap()
+        json.over(version)
+            .send()
+            .await
+            .into_body()
+            .into_data_stream()
+            .try_collect()
+            .await
+            .expect("a body")
     }
 
     #[tokio::test]
