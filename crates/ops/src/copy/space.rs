@@ -16,7 +16,7 @@ use rusd_client::pb::{AlarmRequest, AlarmResponse, AlarmType};
 use rusd_ctl::client::{http_get, method};
 use rusd_gocompat::{iec_bytes, quote};
 use std::time::Duration;
-use tokio::time::{Instant, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 /// How much of the quota a copy may fill, beside other tenants and without any.
 const SHARED_PERCENT: u64 = 90;
@@ -28,7 +28,10 @@ const PADDING_BYTES: u64 = 128;
 /// The size is read again when this share of the room is written. etcd may need twice a value's
 /// size in pages, and reports its size late.
 const CREDIT_SHARE: u64 = 4;
-/// It is also read this often, because other tenants write too.
+/// etcd commits every 100 ms. With less room than it may take in that time, the copier waits.
+const REPORT_DELAY: Duration = Duration::from_millis(250);
+const UNREPORTED_BYTES: u64 = 32 << 20;
+/// The size is also read this often, because other tenants write too.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// A standby is compacted this often, and whenever a quarter of its size has been written. Each
 /// compaction keeps the history since the previous one.
@@ -56,7 +59,14 @@ impl Space {
     /// Accounts for a write, or fails with [`Stop::Full`].
     pub async fn reserve(&mut self, side: &Side<'_>, bytes: u64, is_urgent: bool) -> Step {
         if bytes > 0 && (bytes > self.credit || self.checked_at.elapsed() > CHECK_INTERVAL) {
-            let size = Size::of(side).await?;
+            let mut size = Size::of(side).await?;
+            // etcd's size lacks the writes that it has not committed to its file yet.
+            if size.overhead > 1
+                && size.room(SHARED_PERCENT) < bytes.saturating_add(UNREPORTED_BYTES)
+            {
+                sleep(REPORT_DELAY).await;
+                size = Size::of(side).await?;
+            }
             self.credit = 0;
             let room = size.room_for(side, bytes.saturating_mul(size.overhead), is_urgent).await?;
             (self.credit, self.in_use) = (room / CREDIT_SHARE, size.in_use);
@@ -80,6 +90,9 @@ impl Space {
 /// What a cluster reports of its size.
 struct Size {
     in_use: u64,
+    /// What raises the alarm. etcd counts its whole file, whose free pages may be too scattered for
+    /// a large value.
+    counted: u64,
     /// `None` if there is none, or the user may not see it.
     quota: Option<u64>,
     /// How many bytes of the quota one byte of a value may take.
@@ -88,19 +101,25 @@ struct Size {
 
 impl Size {
     async fn of(side: &Side<'_>) -> Step<Self> {
-        let overhead = if side.is_etcd().await? { 2 } else { 1 };
+        let is_etcd = side.is_etcd().await?;
+        let overhead = if is_etcd { 2 } else { 1 };
         let Some(status) = side.status().await? else {
-            return Ok(Self { in_use: 0, quota: None, overhead });
+            return Ok(Self { in_use: 0, counted: 0, quota: None, overhead });
         };
         let quota = match status.db_size_quota {
             0 => *side.quota.get_or_init(|| quota_from_metrics(side)).await,
             quota => u64::try_from(quota).ok(),
         };
-        Ok(Self { in_use: status.db_size_in_use.unsigned_abs(), quota, overhead })
+        let in_use = status.db_size_in_use.unsigned_abs();
+        let counted = if is_etcd { status.db_size.unsigned_abs() } else { in_use };
+        Ok(Self { in_use, counted, quota, overhead })
     }
 
     fn room(&self, percent: u64) -> u64 {
-        self.quota.map_or(u64::MAX, |quota| (quota / 100 * percent).saturating_sub(self.in_use))
+        let Some(quota) = self.quota else { return u64::MAX };
+        let left = |percent: u64, used: u64| (quota / 100 * percent).saturating_sub(used);
+        // Half of the remaining share is for those free pages.
+        left(percent, self.in_use).min(left(percent.midpoint(100), self.counted))
     }
 
     /// Returns the room, or fails if it is less than `bytes`.
@@ -116,9 +135,9 @@ impl Size {
         }
         Err(Stop::Full(format!(
             "the target has no room for {} more: it uses {}, and a copy fills at most {percent} % of \
-             its quota of {}. Compact it, or raise its --quota-backend-bytes",
+             its quota of {}. Compact and defragment it, or raise its --quota-backend-bytes",
             iec_bytes(bytes),
-            iec_bytes(self.in_use),
+            iec_bytes(self.counted),
             iec_bytes(self.quota.unwrap_or_default())
         )))
     }
@@ -191,6 +210,7 @@ pub async fn plan(
     let compacts = source.live().is_some() && target.is_alone().await?;
     if compacts {
         size.in_use = bytes_in(target, b"").await?;
+        size.counted = size.in_use;
     }
     let needed = match differing_bytes.filter(|_| !compacts) {
         Some(bytes) => bytes,
@@ -250,4 +270,10 @@ pub async fn relieve(side: &Side<'_>) -> Step {
     }
     say("The standby was full. Compacted it, and disarmed its NOSPACE alarm.");
     Ok(())
+}
+
+#[test]
+fn the_free_pages_of_etcds_file_are_not_all_room() {
+    let room = |counted| Size { in_use: 500, counted, quota: Some(1000), overhead: 2 }.room(90);
+    assert_eq!([500, 900, 960].map(room), [400, 50, 0]);
 }
