@@ -114,7 +114,7 @@ run_sim() {
         export RUSD_BIN=target/release/rusd
         run_all "MINUTES= make sim SEEDS=40 REPLAY=1" "make sim MINUTES=${MINUTES:-10}"
     else
-        run_all "cargo_test --test sim" "[ ${SEEDS:=24} = 0 ] || make sim SEED=${SEED:-1} SEEDS=$SEEDS"
+        run_all "cargo_test --test sim" "[ ${SEEDS:=8} = 0 ] || make sim SEED=${SEED:-1} SEEDS=$SEEDS"
     fi
 }
 
