@@ -122,7 +122,7 @@ move_blue() {
     pod_uids >"$run/pods"
 
     say "move: cut over"
-    # The default of two seconds would fail on a busy machine.
+    # The default of five seconds would fail on a busy machine.
     launch cut-over "$run/cut-over.out" "${copy[@]}" --cut-over --freeze-role=blue --max-pause=1m
     check "the cut-over succeeds" wait "${pid["cut-over"]}"
     unset "pid[cut-over]"

@@ -6,7 +6,7 @@ use prost::Message;
 use rusd::pb::etcdserverpb as pb;
 use rusd_identity::repair_record::RepairRecord;
 use rusd_storage::command::{Proposal, Put, proposal::Command as Kind};
-use rusd_testkit::client::{Client, channel, http_request};
+use rusd_testkit::client::{Client, channel, compact_key, http_request};
 use rusd_testkit::cluster::Cluster;
 use rusd_testkit::operator::{QUICK, id_of, retry, wait_equal};
 use rusd_testkit::process::{RunOutput, run};
@@ -125,6 +125,7 @@ fn offline(arguments: &[&str]) -> RunOutput {
 async fn flipped_bits_are_repaired_under_load() {
     let rounds = std::env::var("REPAIR_ROUNDS").map_or(3, |it| it.parse().expect("a number"));
     let cluster = filled(3, &[]).await;
+    assert_eq!(compact_key(&cluster.members[0].client_url(), "moved", 9).await.0, 200);
     let writer = Writer::start(&cluster);
     for round in 0..rounds {
         let member = round % 3;
@@ -147,6 +148,7 @@ async fn flipped_bits_are_repaired_under_load() {
     serves(&cluster, 0, 0).await;
     written.must_be_at(&cluster.client(0)).await;
     assert_eq!(alarms(&cluster.client(0)).await, Some(Vec::new()));
+    assert!(cluster.etcdctl(&["get", "moved", "--rev=8"]).stderr.contains("has been compacted"));
     println!("all {} acknowledged writes are there; the hashes match", written.acknowledged.len());
 }
 

@@ -111,3 +111,19 @@ async fn a_killed_etcds_directory_is_refused() {
     source.terminate(0).await;
     expect(&flags, 0, "Compared 3 keys");
 }
+
+#[tokio::test]
+async fn a_standbys_own_backup_ends_above_the_source() {
+    let (source, target) = tokio::join!(start(Kind::Rusd, 1, &[]), start(Kind::Rusd, 1, &[]));
+    fill(&source, "/blue/", 3).await;
+    let follower = follow(&source, &target, &[]).await;
+    raise(&source, 1 << 40).await;
+    let issued = write(&source, vec![put("/blue/late", "", 0)]).await;
+    wait_equal(&source, &target).await;
+    drop(follower);
+    let file = target.root().join("standby.db");
+    save(&target, &file);
+    let backup = format!("--from={}", file.display());
+    expect(&[&backup, &to(&target), PREFIX, "--replace", "--yes"], 0, "Compared 4 keys");
+    assert_copied(&source, &target, issued).await;
+}

@@ -7,6 +7,7 @@
 //! | `cut_over` | a move under writes, and moves that fail |
 //! | `files` | one tenant's backup and restore |
 //! | `faults` | a seeded mixture of kills and compactions |
+//! | `races` | a write, another command or a lost response at one chosen request |
 //! | `space` | the target's quota and limits |
 //! | `raise` | the calls that raise rusd's revision, and compact a range |
 
@@ -14,6 +15,7 @@ mod cut_over;
 mod faults;
 mod files;
 mod once;
+mod races;
 mod raise;
 mod space;
 mod standby;

@@ -3,6 +3,7 @@
 
 use super::*;
 use crate::etcd_files::round::{restored, run_tool, save};
+use rusd_testkit::client::compact_key;
 use rusd_testkit::tool;
 
 /// Far too many revisions for a watcher to step through.
@@ -114,4 +115,19 @@ async fn a_range_is_compacted_only_once_all_members_support_that() {
         || async { (run(command(&flags), TEST_TIMEOUT).code == Some(0)).then_some(()) };
     eventually("a promotion without a question", is_promoted).await;
     assert_copied(&source, &target, 2).await;
+}
+
+#[tokio::test]
+async fn compacted_ranges_are_limited_until_the_store_is_compacted() {
+    let cluster = start(Kind::Rusd, 1, &["--unsafe-no-fsync"]).await;
+    let url = cluster.members[0].client_url();
+    for number in 0..1000 {
+        assert_eq!(compact_key(&url, &number.to_string(), 1).await.0, 200);
+    }
+    let (_, body) = compact_key(&url, "more", 1).await;
+    assert!(body.contains("compact the whole store first"), "{body}");
+    compact(&cluster).await;
+    let revision = write(&cluster, vec![put("more", "", 0)]).await;
+    assert_eq!(compact_key(&url, "more", revision).await.0, 200);
+    assert!(is_compacted(&cluster, "more", revision - 1).await);
 }

@@ -110,3 +110,24 @@ async fn a_standby_that_waits_for_room_can_be_promoted() {
     load(&target, "/green/", 75, 1).await;
     expect(&[&to(&target), PREFIX, "--promote"], 0, "Promoted");
 }
+
+#[tokio::test]
+async fn a_full_standby_still_gets_deletions() {
+    let (source, target) = tokio::join!(start(Kind::Rusd, 1, &[]), start(Kind::Rusd, 1, &QUOTA));
+    load(&source, "/blue/", 2, 1).await;
+    drop(follow(&source, &target, &[]).await);
+    load(&target, "/green/", 73, 1).await;
+    write(&source, vec![put("/blue/000", [2; 90_000], 0), delete_prefix("/blue/001")]).await;
+    compact(&source).await;
+    wait_for_text(&spawn_follower(&source, &target, &[]), "has no room").await;
+    assert_eq!(keys(&target, "/blue/").await.len(), 1);
+}
+
+#[tokio::test]
+async fn the_writes_that_raise_etcd_need_room_too() {
+    let (source, target) = tokio::join!(start(Kind::Rusd, 1, &[]), start(Kind::Etcd, 1, &QUOTA));
+    raise(&source, 500_000).await;
+    fill(&source, "/blue/", 1).await;
+    expect(&[&from(&source), &to(&target), PREFIX, "--yes"], 1, "has no room");
+    assert!(revision(&target).await < 100);
+}

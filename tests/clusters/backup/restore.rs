@@ -2,6 +2,7 @@
 
 use super::store::Store;
 use super::{assert_has, compact, etcdctl, put};
+use rusd_testkit::client::compact_key;
 use rusd_testkit::cluster::Cluster;
 use rusd_testkit::process::run;
 use rusd_testkit::{TEST_TIMEOUT, tool};
@@ -249,4 +250,17 @@ async fn a_raised_revision_leaves_no_gap_in_the_backup() {
     assert_has(&etcdctl(&cluster, &["get", "/blue/key"]), &["before"]);
     let restored = etcdctl(&cluster, &["lease", "timetolive", lease, "--keys"]);
     assert_has(&restored, &["TTL(3600s)", "/blue/leased"]);
+}
+
+#[tokio::test]
+async fn a_compacted_range_is_restored() {
+    let store = Store::local();
+    let mut cluster = store.cluster(2, &[]).await;
+    store.wait_uploaded(1, put(&cluster, "green", "kept").await).await;
+    let revision = put(&cluster, "blue", "").await;
+    assert_eq!(compact_key(&cluster.members[0].client_url(), "blue", revision).await.0, 200);
+    store.wait_uploaded(1, put(&cluster, "later", "").await).await;
+    destroy_and_restore(&store, &mut cluster, &["--bump-revision=0"]).await;
+    assert_has(&etcdctl(&cluster, &["get", "green", "--rev=2"]), &["kept"]);
+    assert_has(&cluster.etcdctl(&["get", "blue", "--rev=2"]).stderr, &["has been compacted"]);
 }

@@ -2,62 +2,19 @@
 
 use super::*;
 use rusd::pb::v3electionpb::LeaderRequest;
+use rusd_testkit::relay::Relay;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::{TcpListener, TcpStream};
+use tokio::net::TcpStream;
 use tonic::Code;
 
 /// A response with these bytes breaks a link that is armed.
 const MARKER: &str = "<cut>";
 
-/// A TCP relay between the proxy and member 0. Its tasks end with the test's runtime.
-struct Link {
-    is_up: tokio::sync::watch::Sender<bool>,
-    is_armed: AtomicBool,
-}
-
-impl Link {
-    async fn with_proxy(cluster: &Cluster) -> (Arc<Self>, Proxy) {
-        let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
-        let address = listener.local_addr().expect("an address").to_string();
-        let is_up = tokio::sync::watch::Sender::new(true);
-        let link = Arc::new(Self { is_up, is_armed: false.into() });
-        let port = cluster.members[0].client_port;
-        let shared = link.clone();
-        tokio::spawn(async move {
-            while let Ok((proxy, _)) = listener.accept().await {
-                tokio::spawn(shared.clone().relay(proxy, port));
-            }
-        });
-        (link, Proxy::start_for(cluster, &[address], &[]).await)
-    }
-
-    async fn relay(self: Arc<Self>, mut proxy: TcpStream, port: u16) -> std::io::Result<()> {
-        let mut member = TcpStream::connect(("127.0.0.1", port)).await?;
-        member.set_nodelay(true)?;
-        proxy.set_nodelay(true)?;
-        let (mut from_proxy, mut to_proxy) = proxy.split();
-        let (mut from_member, mut to_member) = member.split();
-        let responses = async {
-            let mut buffer = vec![0; 64 << 10];
-            loop {
-                let length = from_member.read(&mut buffer).await?;
-                let has_marker = String::from_utf8_lossy(&buffer[..length]).contains(MARKER);
-                if length == 0 || (has_marker && self.is_armed.swap(false, Ordering::SeqCst)) {
-                    return Ok::<_, std::io::Error>(());
-                }
-                to_proxy.write_all(&buffer[..length]).await?;
-            }
-        };
-        let mut is_up = self.is_up.subscribe();
-        tokio::select! {
-            biased;
-            _ = is_up.wait_for(|is_up| !is_up) => Ok(()),
-            copied = tokio::io::copy(&mut from_proxy, &mut to_member) => copied.map(drop),
-            ended = responses => ended,
-        }
-    }
+/// A proxy that reaches member 0 through a relay.
+async fn relayed_proxy(cluster: &Cluster) -> (Arc<Relay>, Proxy) {
+    let link = Relay::start(cluster.members[0].client_port).await;
+    let proxy = Proxy::start_for(cluster, std::slice::from_ref(&link.address), &[]).await;
+    (link, proxy)
 }
 
 /// A keep-alive stream of a new lease.
@@ -230,7 +187,7 @@ async fn a_watch_resumes_with_its_token_or_ends_once_a_login_is_possible() -> Re
     }
     cluster.start_all();
     cluster.wait_all().await;
-    let (link, proxy) = Link::with_proxy(&cluster).await;
+    let (link, proxy) = relayed_proxy(&cluster).await;
     let mut anonymous = WatchStream::of(&proxy, &[], key("k")).await;
     let tokens = enable_auth(&proxy).await?;
     let root = [("token", tokens[0].as_str())];
@@ -257,23 +214,23 @@ async fn a_watch_resumes_with_its_token_or_ends_once_a_login_is_possible() -> Re
 #[tokio::test]
 async fn a_lost_response_repeats_a_read_but_never_a_write() {
     let cluster = Cluster::running(1, &[]).await;
-    let (link, proxy) = Link::with_proxy(&cluster).await;
+    let (link, proxy) = relayed_proxy(&cluster).await;
     let mut client = proxy.client();
     put(&client, MARKER).await;
-    link.is_armed.store(true, Ordering::SeqCst);
+    link.responses.cut_at(MARKER);
     let write = PutRequest { key: MARKER.into(), prev_kv: true, ..Default::default() };
     let status = client.kv.put(write).await.expect_err("the outcome is unknown");
     assert_eq!(status.code(), Code::Unavailable, "{status:?}");
-    link.is_armed.store(true, Ordering::SeqCst);
+    link.responses.cut_at(MARKER);
     let read = client.kv.range(range(MARKER)).await.expect("the read is repeated");
-    assert!(!link.is_armed.load(Ordering::SeqCst));
+    assert!(!link.responses.is_armed());
     assert_eq!(read.into_inner().kvs[0].version, 2);
 }
 
 #[tokio::test]
 async fn a_failure_between_fragments_repeats_none() {
     let cluster = Cluster::running(1, &["--max-request-bytes=500000"]).await;
-    let (link, proxy) = Link::with_proxy(&cluster).await;
+    let (link, proxy) = relayed_proxy(&cluster).await;
     let mut client = direct(&cluster, 0);
     let keys = ["k1", "k2", "k3", "k4", "k5"];
     for key in keys {
@@ -285,7 +242,7 @@ async fn a_failure_between_fragments_repeats_none() {
     let whole = WatchCreateRequest { range_end: "l".into(), prev_kv: true, ..key("k") };
     let fragmented = WatchCreateRequest { fragment: true, ..whole.clone() };
     let mut watch = WatchStream::of(&proxy, &[], fragmented).await;
-    link.is_armed.store(true, Ordering::SeqCst);
+    link.responses.cut_at(MARKER);
     let delete = DeleteRangeRequest { key: "k".into(), range_end: "l".into(), prev_kv: false };
     client.kv.delete_range(delete).await.expect("the delete succeeds");
     let mut deleted = Vec::new();
@@ -295,7 +252,7 @@ async fn a_failure_between_fragments_repeats_none() {
         deleted.extend(response.events.into_iter().flat_map(|event| event.kv).map(|kv| kv.key));
     }
     assert_eq!(deleted, keys);
-    assert!(!link.is_armed.load(Ordering::SeqCst));
+    assert!(!link.responses.is_armed());
     let start_revision = watch.progress().await;
     let whole = WatchCreateRequest { start_revision, ..whole };
     assert_eq!(WatchStream::of(&proxy, &[], whole).await.next().await.events.len(), 5);
@@ -304,7 +261,7 @@ async fn a_failure_between_fragments_repeats_none() {
 #[tokio::test]
 async fn a_resumed_watch_is_compacted_only_if_it_misses_a_revision() {
     let cluster = Cluster::running(1, &[]).await;
-    let (link, proxy) = Link::with_proxy(&cluster).await;
+    let (link, proxy) = relayed_proxy(&cluster).await;
     let client = direct(&cluster, 0);
     let mut watch = WatchStream::of(&proxy, &[], key("k")).await;
     let written = put(&client, "k").await;
@@ -354,7 +311,7 @@ async fn an_idle_watch_resumes_after_a_compaction() {
 #[tokio::test]
 async fn an_observer_sees_each_leader_of_an_outage_once() {
     let cluster = Cluster::running(1, &[]).await;
-    let (link, proxy) = Link::with_proxy(&cluster).await;
+    let (link, proxy) = relayed_proxy(&cluster).await;
     let client = direct(&cluster, 0);
     let resign = async |key: &'static str| {
         let delete = DeleteRangeRequest { key: key.into(), ..Default::default() };

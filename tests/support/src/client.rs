@@ -182,3 +182,10 @@ pub fn etcdctl(endpoints: &[String], arguments: &[&str]) -> RunOutput {
     command.arg(format!("--endpoints={}", endpoints.join(","))).args(arguments);
     run(command, TEST_TIMEOUT)
 }
+
+/// Compacts the history of one key on rusd. Returns the HTTP status and the body.
+pub async fn compact_key(url: &str, key: &str, revision: i64) -> (u16, String) {
+    let key = base64::Engine::encode(&base64::prelude::BASE64_STANDARD, key);
+    let body = format!(r#"{{"key": "{key}", "revision": "{revision}"}}"#);
+    http_request(url, "POST", "/v3/rusd/history/compactrange", &body).await.expect("a response")
+}

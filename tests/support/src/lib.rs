@@ -30,6 +30,8 @@ pub mod object_store;
 pub mod operator;
 pub mod ports;
 pub mod process;
+#[cfg(feature = "cluster")]
+pub mod relay;
 pub mod rng;
 #[cfg(target_os = "linux")]
 pub mod shim;

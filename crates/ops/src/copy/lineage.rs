@@ -93,10 +93,13 @@ async fn check_distinct(source: &Side<'_>, target: &mut Target<'_>) -> Step {
     Err(Stop::Refused("--from and --to are the same cluster, by their cluster ID".into()))
 }
 
-/// In etcd each revision takes a log entry, and only a restore skips some.
 async fn check_log(source: &Side<'_>, record: &Record, revision: i64) -> Step {
     let index = if record.log_index > 0 { current_index(source).await? } else { None };
-    let Some(index) = index else { return Ok(()) };
+    index.map_or(Ok(()), |index| check_log_growth(record, index, revision))
+}
+
+/// In etcd each revision takes a log entry, and only a restore skips some.
+fn check_log_growth(record: &Record, index: u64, revision: i64) -> Step {
     let Some(entries) = (index % IMPORT_OFFSET).checked_sub(record.log_index % IMPORT_OFFSET)
     else {
         return replaced(format!("its Raft index fell from {} to {index}", record.log_index));
@@ -223,4 +226,13 @@ async fn compare(
             return Ok(());
         }
     }
+}
+
+#[test]
+fn the_index_of_an_import_does_not_hide_a_restore() {
+    let record = Record { log_index: 900, log_revision: 800, ..Record::default() };
+    let is_same = |index, revision| check_log_growth(&record, index, revision).is_ok();
+    assert!(is_same(950, 850) && is_same(IMPORT_OFFSET + 950, 850));
+    assert!(!is_same(IMPORT_OFFSET + 700, 850));
+    assert!(!is_same(IMPORT_OFFSET + 950, 1_000_000_850));
 }
