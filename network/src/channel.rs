@@ -144,6 +144,8 @@ pub struct PeerLinks {
     /// Number of snapshots that are being sent or may soon be resumed. No new one should be built
     /// meanwhile, because that purges the log that the receiver needs next.
     pub snapshots_in_flight: Arc<AtomicUsize>,
+    /// The standbys for which this member has no space to spare, so that they get no snapshot.
+    pub deferred_standbys: watch::Sender<Vec<u64>>,
     pub(crate) interrupted: InterruptedSends,
     /// Progress of the snapshot that this member is receiving.
     pub receiving: ProgressTracker,
@@ -187,6 +189,7 @@ impl PeerLinks {
             vote,
             late_heartbeats: Counter::default(),
             snapshots_in_flight: Arc::default(),
+            deferred_standbys: watch::Sender::default(),
             interrupted: InterruptedSends::default(),
             receiving: ProgressTracker::default(),
             appends_ended: watch::Sender::new(0),

@@ -51,6 +51,8 @@ pub struct LivePeer {
     pub inflow: Option<Inflow>,
     /// The origin of its state.
     pub origin: Origin,
+    /// Its `--rusd-leader-priority`, or 0 while it would be a bad leader.
+    pub leader_priority: u64,
 }
 
 /// A member that doesn't respond.
@@ -258,6 +260,7 @@ impl Liveness {
                 disk_hangs: answer.disk_hangs,
                 commits_are_stalled: answer.commits_are_stalled,
                 inflow: answer.inflow,
+                leader_priority: answer.leader_priority,
                 origin,
             }
         });

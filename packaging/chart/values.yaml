@@ -2,6 +2,10 @@
 # must be removed from the cluster before their pods are deleted.
 members: 3
 
+# The client URLs of the cluster's other site, such as [https://10.0.0.1:2379]. A new release then
+# joins that cluster as its standbys: see docs/second-site.md.
+otherSite: []
+
 image:
   # Set by scripts/package.sh, like the versions in Chart.yaml.
   repository: localhost/rusd/etcd

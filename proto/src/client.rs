@@ -16,6 +16,7 @@ pub fn generate(out: &Path, protos: &Path) -> Result<(), Box<dyn Error>> {
         "rusd/limits.proto",
         "rusd/repair.proto",
         "rusd/revisions.proto",
+        "rusd/sites.proto",
     ];
     let set = protox::compile(files, [protos.join("etcd").as_path(), protos])?;
     let mut builder =

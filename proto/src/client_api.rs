@@ -5,8 +5,13 @@ use std::error::Error;
 use std::path::Path;
 
 /// The `.proto` files of rusd's own client services.
-const EXTENSIONS: [&str; 4] =
-    ["rusd/inspect.proto", "rusd/limits.proto", "rusd/repair.proto", "rusd/revisions.proto"];
+const EXTENSIONS: [&str; 5] = [
+    "rusd/inspect.proto",
+    "rusd/limits.proto",
+    "rusd/repair.proto",
+    "rusd/revisions.proto",
+    "rusd/sites.proto",
+];
 
 /// Generates the messages, the services and their descriptors into `out`.
 pub fn generate(out: &Path, protos: &Path) -> Result<(), Box<dyn Error>> {

@@ -29,6 +29,7 @@ use rusd_frontend::grpc::response_budget::ResponseBudget;
 use rusd_frontend::grpc::{Api, Budgets};
 use rusd_frontend::metrics::Metrics;
 use rusd_identity::bootstrap::{self, BootstrapError};
+use rusd_identity::departure::Departure;
 use rusd_identity::{self as identity, StoredIdentity};
 use rusd_logging as logging;
 use rusd_migration::takeover::{PreparedTakeover, TakeOver};
@@ -57,9 +58,9 @@ use rusd_server::verdict::Verdict;
 use rusd_storage::StorageError;
 use rusd_storage::apply::State;
 use rusd_storage::cluster::Origin;
-use rusd_storage::engine;
 use rusd_storage::raft::{self, OpenedStore, ResultSink};
 use rusd_storage::types::LogPosition;
+use rusd_storage::{engine, markers};
 use rusd_transport::{Dialer, Port};
 use rusd_watch::Hub;
 use rusd_watch::history::StateHistory;
@@ -164,7 +165,8 @@ pub fn store_options(config: &Config) -> raft::Options {
             segment_bytes: segment_bytes.unwrap_or(engine::Options::default().segment_bytes),
             without_sync: config.unsafe_no_fsync,
             journal_dir: config.wal_dir.clone(),
-            newest_commit: config.is_orchestrated,
+            newest_commit: config.is_orchestrated
+                || bootstrap::member_dir(config).join(markers::STANDBY).exists(),
             ..engine::Options::default()
         },
     }
@@ -363,15 +365,7 @@ pub async fn start_consensus(
     } else {
         release_hold(&engine.directory());
     }
-    let roster = StateRoster::new(&identity, state.clone());
-    // A data dir that was just taken over has joined as etcd's.
-    let is_taken_over = stored.joins
-        && state.origin() == Origin::IMPORTED
-        && state.all_members(|member| member.data_dir_id == 0);
-    if is_taken_over || bootstrap::has_joined(&engine.directory()) {
-        bootstrap::mark_joined(&engine.directory());
-        roster.set_joined();
-    }
+    let roster = roster(stored, &state, &engine)?;
     let table = peer_table(stored, &state);
     let links = PeerLinks::new(
         table,
@@ -450,6 +444,7 @@ pub async fn start_consensus(
         certificates: secured.certificates(),
         revision_times: Default::default(),
         drain_requested: Default::default(),
+        standby: Default::default(),
         verdict,
         peer_status: PeerStatusCache::new(rusd_frontend::metrics::render_for_checks),
     });
@@ -459,6 +454,28 @@ pub async fn start_consensus(
     let raft = server.consensus.raft().clone();
     let service = Service::new(links, raft, handlers, server.engine.clone(), log);
     Ok((api(server, leases, results, client_runtime), service))
+}
+
+/// Creates the roster, with what the marker files add to the state.
+fn roster(
+    stored: &StoredIdentity,
+    state: &Arc<State>,
+    engine: &engine::Engine,
+) -> Result<Arc<StateRoster>, StartError> {
+    let roster = StateRoster::new(&stored.identity(), state.clone());
+    // A data dir that was just taken over has joined as etcd's.
+    let is_taken_over = stored.joins
+        && state.origin() == Origin::IMPORTED
+        && state.all_members(|member| member.data_dir_id == 0);
+    if is_taken_over || bootstrap::has_joined(&engine.directory()) {
+        bootstrap::mark_joined(&engine.directory());
+        roster.set_joined();
+    }
+    let departure = Departure::load(&engine.directory()).map_err(|error| {
+        StartError::Storage(format!("the file {}: {error}", markers::PROMOTION))
+    })?;
+    roster.set_departure(departure.unwrap_or_default());
+    Ok(roster)
 }
 
 /// Builds the peer table. The applied membership takes precedence over the flags of the first

@@ -51,7 +51,8 @@ use rusd_identity::bootstrap::{self, BootstrapError};
 use rusd_identity::{drop_in, fenced, ignored_flags};
 use rusd_logging::spans::Spans;
 use rusd_migration::takeover::{PreparedTakeover, TakeOver, TakeOverError};
-use rusd_network::membership::FencingReason;
+use rusd_network::MembershipView;
+use rusd_network::membership::{FencingReason, Standing};
 use rusd_server::Server;
 use rusd_server::access::TokensError;
 use rusd_server::background::corruption;
@@ -462,9 +463,20 @@ async fn serve_clients(
             listeners.serve_clients(client, client_http);
         }
     };
+    let announced = std::sync::Once::new();
+    let announce = || {
+        announced.call_once(|| {
+            tracing::info!("ready to serve client requests");
+            log_summary(&server.config);
+            (owner.on_ready)(server);
+        });
+    };
     let before_ready = async {
         needs_ports_early(server, committed).await;
         open_ports();
+        if server.consensus.is_standby() {
+            announce();
+        }
         std::future::pending().await
     };
     let is_ready = tokio::select! {
@@ -474,9 +486,7 @@ async fn serve_clients(
     if is_ready? {
         ignored_flags::warn(&server.config, server.identity.member_id, &server.state);
         open_ports();
-        tracing::info!("ready to serve client requests");
-        log_summary(&server.config);
-        (owner.on_ready)(server);
+        announce();
         stop.cancelled().await;
     }
     Ok(())
@@ -491,6 +501,10 @@ async fn needs_ports_early(server: &Server, committed: Option<LogPosition>) {
         && committed.is_some()
         && !server.config.initial_corrupt_check;
     wait_for(|| {
+        // A standby is needed most when its voters are lost.
+        if server.consensus.is_standby() && server.roster.standing() == Standing::Joined {
+            return server.state.applied() >= committed;
+        }
         // A diverged member refuses snapshots, so it may not catch up before `accept-majority`.
         let is_needed = server.repair.condition() == Condition::Diverged
             || (is_guarded && server.consensus.status().leader == 0);

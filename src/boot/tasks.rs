@@ -27,8 +27,8 @@ use rusd_network::{Service, routing};
 use rusd_server::Server;
 use rusd_server::background::compactor::{self, Compactor};
 use rusd_server::background::{
-    audit_prefixes, backups, cluster_version, corruption, delta_purging, publish, reclaim,
-    revision_times, scrub, self_check, slow_disk, space,
+    audit_prefixes, backups, cluster_version, corruption, delta_purging, leader_priority, publish,
+    reclaim, revision_times, scrub, self_check, slow_disk, space,
 };
 use rusd_server::consensus::log_purging::LogPurger;
 use rusd_server::consensus::{
@@ -253,6 +253,12 @@ pub fn for_background_work(
         Box::pin(cluster_version::log_changes(server))
     });
     group.start_background("slow disk", server, |server| Box::pin(slow_disk::watch(server)));
+    group.start_background("leader priority", server, |server| {
+        Box::pin(leader_priority::watch(server))
+    });
+    group.start_background("standby lag", server, |server| {
+        Box::pin(rusd_server::standby::lag::measure(server))
+    });
     group.start_background("disk probe", server, |server| Box::pin(slow_disk::probe(server)));
     group.start_background("quorum", server, |server| Box::pin(quorum_loss::watch(server)));
     group

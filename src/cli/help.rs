@@ -39,9 +39,10 @@ Usage:
 
 Commands:
   Inspect  status, top, ui, doctor, history, diff, version
-  Operate  add, replace, rejoin, copy, limit, gateway, grpc-proxy
+  Operate  add, replace, rejoin, switch, promote, copy, limit
   Recover  undo, snapshot, backup, restore, salvage, compare, accept-majority
   Install  bundle, certs, completion, check-takeover, to-etcd, utl
+  Proxy    gateway, grpc-proxy
 
 Common flags:
   --name NAME                   Name of this member [default]

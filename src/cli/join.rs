@@ -68,6 +68,9 @@ const REPLACES_VARIABLE: &str = "RUSD_JOIN_REPLACES";
 const BOOTSTRAPPED_VARIABLE: &str = "RUSD_FOUNDED";
 /// The client URLs of all members. The chart sets it.
 const ENDPOINTS_VARIABLE: &str = "RUSD_JOIN_ENDPOINTS";
+/// Set to `true` by the chart if the cluster has a second site. A new pod then gets the role of the
+/// other pods of its StatefulSet, and the first ones become standbys.
+const TWO_SITES_VARIABLE: &str = "RUSD_JOIN_TWO_SITES";
 /// For how many seconds `keep` lets members be unready before it removes them.
 const DRAIN_VARIABLE: &str = "RUSD_KEEP_DRAIN_SECONDS";
 /// The URL of a continuous backup and a `--to-point` in it, from which a new cluster starts.
@@ -159,7 +162,7 @@ pub fn keep(matches: &ArgMatches) -> ExitCode {
 
 /// The caller terminates pods on success, so none of them may still be a voter.
 fn keep_only(names: &BTreeSet<String>) -> Result<(), String> {
-    let members = members_with_retry()?;
+    let members = members_with_retry(names)?;
     let leaving_members = leaving(&members, names)?;
     let seconds = std::env::var(DRAIN_VARIABLE).map_or(Ok(0), |seconds| seconds.parse());
     let seconds = seconds.map_err(|error| format!("invalid {DRAIN_VARIABLE}: {error}"))?;
@@ -185,7 +188,7 @@ fn keep_only(names: &BTreeSet<String>) -> Result<(), String> {
         .map_err(|message| format!("failed to remove {}: {message}", pod(member)))?;
         print(&format!("removed {}\n", pod(member)));
     }
-    let members = members_with_retry()?;
+    let members = members_with_retry(names)?;
     let left: Vec<&str> = leaving(&members, names)?.into_iter().map(pod).collect();
     if left.is_empty() {
         Ok(())
@@ -352,7 +355,7 @@ fn ensure_membership(config: &Config, flags: &[String]) -> Result<(), String> {
     let former = members.iter().find(|member| is_own(member));
     // Already added, but never started.
     if former.is_some_and(|former| former.client_ur_ls.is_empty()) {
-        return wait_for_a_peer(config, &members, true);
+        return finish_joining(config, &members);
     }
     // It would fail to start, yet count as a member.
     if !config.initial_cluster.is_empty()
@@ -397,10 +400,29 @@ fn ensure_membership(config: &Config, flags: &[String]) -> Result<(), String> {
             .map_err(|error| format!("failed to remove member {id}: {error}"))?;
     }
     wait_for_a_peer(config, &members, false)?;
-    let add = || cluster().member_add(&config.advertise_peer_urls);
+    let has_votes =
+        members.iter().any(|it| !it.is_learner && stateful_set(pod(it)) == stateful_set(name));
+    let add = || match is_true(TWO_SITES_VARIABLE) && !has_votes {
+        true => cluster().add_standby(name, &config.advertise_peer_urls.join(",")),
+        false => cluster().member_add(&config.advertise_peer_urls),
+    };
     retry_until(add, |members| members.iter().any(is_own))
         .map_err(|error| format!("failed to add {name}: {error}"))?;
-    wait_for_a_peer(config, &members, true)
+    finish_joining(config, &members)
+}
+
+fn finish_joining(config: &Config, members: &[Member]) -> Result<(), String> {
+    wait_for_a_peer(config, members, true)?;
+    if !is_true(TWO_SITES_VARIABLE) {
+        return Ok(());
+    }
+    super::standby::prepare_successor(&cluster(), &config.data_dir, &config.advertise_peer_urls)
+        .map_err(|error| error.to_string())
+}
+
+/// The name of a pod without its ordinal.
+fn stateful_set(pod: &str) -> &str {
+    pod.rsplit_once('-').map_or(pod, |(set, _)| set)
 }
 
 /// Waits until a peer responds, and if this member `is_added`, lists it. Without that response it
@@ -561,18 +583,26 @@ fn host_and_port(url: &str) -> &str {
     url.split_once("://").map_or(url, |(_, host)| host).trim_end_matches('/')
 }
 
-/// Requests the member list until the cluster responds or the timeout expires.
-fn members_with_retry() -> Result<Vec<Member>, String> {
+/// Requests the member list until the cluster responds or the timeout expires. If there are two
+/// sites, it omits the one that `names` are not from.
+fn members_with_retry(names: &BTreeSet<String>) -> Result<Vec<Member>, String> {
     let deadline = Instant::now() + RETRY_TIMEOUT;
     loop {
-        match cluster().members() {
+        match cluster().listing() {
             Err(message) if Instant::now() > deadline => {
                 return Err(format!(
                     "failed to list the members, so none can be removed safely: {message}"
                 ));
             }
             Err(_) => std::thread::sleep(RETRY_DELAY),
-            Ok(members) => return Ok(members),
+            Ok(mut listing) => {
+                if !listing.standbys.is_empty() || is_true(TWO_SITES_VARIABLE) {
+                    listing.members.retain(|it| {
+                        names.iter().any(|name| stateful_set(name) == stateful_set(pod(it)))
+                    });
+                }
+                return Ok(listing.members);
+            }
         }
     }
 }

@@ -39,6 +39,7 @@ mod restore;
 mod restore_point;
 mod salvage;
 mod snapshot;
+mod standby;
 mod to_etcd;
 mod utl;
 mod version;

@@ -27,6 +27,8 @@ pub fn commands() -> impl Iterator<Item = NativeCommand> {
         rusd_ops::copy::command(&super::copy::Files),
         members::add(),
         members::replace(),
+        members::promote(local_connection),
+        members::switch(local_connection),
         super::to_etcd::command(),
     ]
     .into_iter()

@@ -1,5 +1,5 @@
 //! `rusd rejoin`: has a stopped member replace itself at its next start, when it has the flags and
-//! certificates for that.
+//! certificates for that. `standby.rs` does the work of `--standby`.
 
 use super::backup::fail;
 use super::{EXIT_FAILURE, print};
@@ -9,9 +9,11 @@ use std::error::Error;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
+const CONNECTION_FLAGS: [&str; 5] = ["endpoints", "cacert", "cert", "key", "user"];
+
 pub fn command() -> Command {
     Command::new("rejoin")
-        .about("Let a member with a damaged log rejoin its cluster under a new ID")
+        .about("Let a member with a damaged log, or of a lost site, rejoin under a new ID")
         .after_help(
             "Run it on the host of the stopped member, and start that as usual. Once the other \
              members are a healthy majority, it moves its data to member.damaged and gets a copy \
@@ -31,14 +33,47 @@ pub fn command() -> Command {
                 .action(ArgAction::SetTrue)
                 .help("Withdraw the request, unless the replacement has begun."),
         )
+        .arg(
+            Arg::new("standby")
+                .long("standby")
+                .action(ArgAction::SetTrue)
+                .conflicts_with("cancel")
+                .help("After `rusd promote`: move the data aside, and add it as a standby."),
+        )
+        .args(CONNECTION_FLAGS.map(|name| {
+            Arg::new(name)
+                .long(name)
+                .value_name("TEXT")
+                .requires("standby")
+                .help("For the promoted cluster, as in etcdctl. Its variables work too.")
+        }))
 }
 
 pub fn run(matches: &ArgMatches) -> ExitCode {
     let data_dir: &PathBuf = matches.get_one("data-dir").expect("it is required");
+    if matches.get_flag("standby") {
+        return as_standby(matches, data_dir);
+    }
     let must_rejoin = !matches.get_flag("cancel");
     match mark(&data_dir.join("member"), must_rejoin) {
         Ok(()) if !must_rejoin => print("The member keeps its ID.\n"),
         Ok(()) => print("The member rejoins under a new ID at its next start.\n"),
+        Err(error) => fail(EXIT_FAILURE, &error.to_string()),
+    }
+}
+
+fn as_standby(matches: &ArgMatches, data_dir: &Path) -> ExitCode {
+    let mut cluster = rusd_ops::admin::Admin::from_environment();
+    for name in CONNECTION_FLAGS {
+        if let Some(value) = matches.get_one::<String>(name) {
+            cluster = cluster.with(&format!("ETCDCTL_{}", name.to_uppercase()), value);
+        }
+    }
+    match super::standby::rejoin(&cluster, data_dir) {
+        Ok(aside) => {
+            let kept = aside.map(|path| format!("The old data is in {}.\n", path.display()));
+            print(&(kept.unwrap_or_default() + "Start the member as usual. It is a standby now.\n"))
+        }
         Err(error) => fail(EXIT_FAILURE, &error.to_string()),
     }
 }

@@ -21,6 +21,8 @@ pub const CANARY_STOPPED: &str = "CANARY_STOPPED";
 pub const FORKED: &str = "FORKED";
 /// `--force-new-cluster` was applied, and is not applied again.
 pub const FORCED: &str = "FORCED";
+/// A standby has left its voters, for a promotion.
+pub const PROMOTION: &str = "PROMOTION";
 /// The directory has caught up with its cluster once, so its vote counts.
 pub const JOINED: &str = "JOINED";
 /// On Kubernetes: the member has started without having reached its cluster.
@@ -40,6 +42,8 @@ pub const REPAIR: &str = "REPAIR";
 pub const WAL_DIR: &str = "WAL_DIR";
 /// The revision after which history is kept for the continuous backup.
 pub const BACKUP_HOLD: &str = "BACKUP_HOLD";
+/// When a standby was last current.
+pub const STANDBY: &str = "STANDBY";
 /// When revisions were current.
 pub const REVISION_TIMES: &str = "REVISION_TIMES";
 /// Release 0.3.0 has raised the NOSPACE alarm for this disk.

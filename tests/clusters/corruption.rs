@@ -23,7 +23,7 @@ use tokio_util::sync::CancellationToken;
 const CORRUPT: i32 = pb::AlarmType::Corrupt as i32;
 
 /// Changes the value, like a bug that makes members apply the same entry differently.
-fn wrong(put: Put) -> Vec<u8> {
+pub fn wrong(put: Put) -> Vec<u8> {
     let put = Put { value: Bytes::from_static(b"wrong"), ..put };
     Proposal { command: Some(Command::Put(put)), ..Proposal::default() }.encode_to_vec()
 }

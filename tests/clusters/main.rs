@@ -34,6 +34,7 @@ mod replaced;
 mod restored;
 mod resumed;
 mod rust_client;
+mod standbys;
 mod top;
 mod undo;
 mod undo_accidents;

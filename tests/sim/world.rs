@@ -58,7 +58,7 @@ pub struct World {
     pub duration: Duration,
 }
 
-#[derive(Debug)]
+#[derive(Clone, Copy, Debug)]
 pub struct Hardware {
     pub machine: Machine,
     pub sync_time: Nanos,
@@ -79,6 +79,14 @@ impl World {
             6..8 => Self { formats: &[1, 2, 3, 3, 3, 3, 3, 3], ..world },
             _ => Self { formats: &[1, 2, 2, 3], ..world },
         }
+    }
+
+    /// Adds seats like the first one.
+    pub fn add_seats(&mut self, count: usize) {
+        let total = self.seats.len() + count;
+        self.seats.resize(total, self.seats[0]);
+        self.links.resize(total, self.links[0].clone());
+        self.links.iter_mut().for_each(|links| links.resize(total, links[0]));
     }
 
     fn draw_in_format_3(random: &mut StdRng) -> Self {

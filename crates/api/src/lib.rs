@@ -51,6 +51,11 @@ pub mod repair {
 pub mod revisions {
     include!("generated/rusd.revisions.rs");
 }
+/// Standby members, for a second site.
+#[allow(missing_docs, clippy::all, clippy::pedantic, rust_2018_idioms)]
+pub mod sites {
+    include!("generated/rusd.sites.rs");
+}
 
 /// Encoded descriptors of all of the above, for reflection.
 pub const DESCRIPTORS: &[u8] = include_bytes!("generated/etcd.descriptors.bin");

@@ -85,7 +85,8 @@ impl From<MemberRecord> for pb::Member {
             id: record.id,
             name: record.name,
             peer_ur_ls: record.peer_urls,
-            client_ur_ls: record.client_urls,
+            // Some clients use every listed URL, and must not discover a standby.
+            client_ur_ls: if record.is_standby { Vec::new() } else { record.client_urls },
             is_learner: record.is_learner && !record.pending_voter,
         }
     }

@@ -33,5 +33,9 @@ pub mod revisions {
     include!("generated/rusd.revisions.rs");
 }
 
+pub mod sites {
+    include!("generated/rusd.sites.rs");
+}
+
 pub use etcdserverpb::*;
 pub use mvccpb::{Event, KeyValue, event};

@@ -79,6 +79,11 @@ pub mod method {
     pub const RAISE_REVISION: Method = retryable("/rusd.revisions.Revisions/Raise");
     pub const IDENTIFY: Method = retryable("/rusd.revisions.History/Identify");
     pub const COMPACT_RANGE: Method = retryable("/rusd.revisions.History/CompactRange");
+    pub const DESCRIBE_SITES: Method = retryable("/rusd.sites.Sites/Describe");
+    pub const ADD_STANDBY: Method = non_retryable("/rusd.sites.Sites/AddStandby");
+    pub const SET_ROLE: Method = non_retryable("/rusd.sites.Sites/SetRole");
+    pub const LEAVE_VOTERS: Method = non_retryable("/rusd.sites.Sites/Leave");
+    pub const BEGIN_CLUSTER: Method = non_retryable("/rusd.sites.Sites/Begin");
     pub const LIMITS_SET: Method = retryable("/rusd.limits.Limits/Set");
     pub const LIMITS_REMOVE: Method = non_retryable("/rusd.limits.Limits/Remove");
     pub const LIMITS_LIST: Method = retryable("/rusd.limits.Limits/List");

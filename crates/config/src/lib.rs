@@ -178,6 +178,8 @@ pub struct Config {
     pub tracing: Option<TracingConfig>,
     /// `--max-learners`.
     pub max_learners: usize,
+    /// `--rusd-leader-priority`.
+    pub leader_priority: u64,
     /// `--strict-reconfig-check`.
     pub strict_reconfig_check: bool,
     /// Effective `--quota-backend-bytes`; a flag of 0 gives 2 GiB. `None` means no quota.
@@ -349,6 +351,7 @@ impl Config {
             keep_alive: KeepAlive::new(flags),
             tracing,
             max_learners: count("max-learners"),
+            leader_priority: flags.uint("rusd-leader-priority"),
             strict_reconfig_check: flags.boolean("strict-reconfig-check"),
             quota_bytes: quota(flags.int("quota-backend-bytes")),
             watch_progress_notify_interval: progress_interval(

@@ -236,7 +236,10 @@ mod tests {
     #[test]
     fn all_methods_are_there_from_the_start() {
         let metrics = Metrics::default();
-        assert_eq!(metrics.methods.len(), 6 + 1 + 5 + 5 + 8 + 17 + 2 + 5 + 3 + 5 + 3 + 1 + 1 + 2);
+        assert_eq!(
+            metrics.methods.len(),
+            6 + 1 + 5 + 5 + 8 + 17 + 2 + 5 + 3 + 5 + 3 + 1 + 1 + 2 + 5
+        );
         assert_eq!(
             metrics.method("/etcdserverpb.Watch/Watch").expect("it is etcd's").kind,
             CallKind::BidiStream

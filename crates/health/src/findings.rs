@@ -36,6 +36,7 @@ impl CheckContext<'_> {
             self.inconsistencies(),
             super::canary_checks::findings(self),
             self.lagging(),
+            member_checks::standbys(self),
             member_checks::space(self),
             member_checks::scrubs(self),
             super::certificate_checks::findings(self),
@@ -113,6 +114,14 @@ impl CheckContext<'_> {
                 && let Some(stall) = peer_checks::waits_for_all_voters(self) =>
             {
                 vec![stall]
+            }
+            () if up == 0 && self.reachable().any(|member| member.is_standby) => {
+                let text =
+                    "Quorum lost: only standbys are reachable. If the voters' site is lost for \
+                            good, make the standbys a cluster of their own."
+                        .into();
+                let next = vec![self.connection.rusd("promote")];
+                vec![Finding { name: "no_majority", members: names(&lost), text, next }]
             }
             () if up < needed => {
                 let text = format!(
@@ -265,7 +274,7 @@ impl CheckContext<'_> {
     }
 
     fn lagging(&self) -> Vec<Finding> {
-        let lagging = self.reachable().filter_map(|member| {
+        let lagging = self.reachable().filter(|member| !member.is_standby).filter_map(|member| {
             Some((member, member.behind_entries.filter(|behind| *behind > 0)?))
         });
         let finding = |(member, behind): (&Member, u64)| Finding {
@@ -360,9 +369,9 @@ impl CheckContext<'_> {
     }
 
     fn learners(&self) -> Vec<Finding> {
-        let ready = self
-            .regular()
-            .filter(|member| member.role == Role::Learner && member.behind_entries == Some(0));
+        let ready = self.regular().filter(|member| {
+            member.role == Role::Learner && !member.is_standby && member.behind_entries == Some(0)
+        });
         let finding = |member: &Member| Finding {
             name: "learner_ready",
             members: vec![member.name.clone()],

@@ -31,7 +31,7 @@ pub use cluster::{Cluster, ForeignEndpoint, REQUEST_TIMEOUT};
 pub use continuous::ContinuousBackup;
 pub use continuous_checks::of_cluster as continuous_backup_of;
 pub use etcd_quota::EtcdQuota;
-pub use member::{Alarm, CERTIFICATE_WARN_SECS, Hash, Member, Role};
+pub use member::{Alarm, CERTIFICATE_WARN_SECS, Hash, Member, Role, standby_lag_secs};
 pub use member_checks::days;
 pub use page::HttpResponse;
 pub use report::{CheckContext, ConnectionArgs, Finding, Step};

@@ -46,6 +46,9 @@ pub struct Member {
     pub id: String,
     pub role: Role,
     pub is_voter: bool,
+    pub is_standby: bool,
+    /// A standby has every write that is older than this.
+    pub standby_lag_secs: Option<f64>,
     pub peer_urls: Vec<String>,
     pub client_urls: Vec<String>,
     /// The URL that was probed.
@@ -198,6 +201,8 @@ impl Member {
         self.is_voter &= self.role != Role::Learner || self.is_canary;
         self.has_leader = is("etcd_server_has_leader");
         self.read_peers(page);
+        self.is_standby |= page.metric(STANDBY_LAG).is_some();
+        self.standby_lag_secs = standby_lag_secs(page);
         self.version = page.label("etcd_server_version").map(str::to_owned);
         self.rusd_version = page.label("rusd_server_version").map(str::to_owned);
         self.revision =
@@ -230,6 +235,13 @@ impl Member {
         self.ca_certificate_ends = expiry("rusd_ca_certificate_expiry_seconds");
         self.client_certificate_ends = expiry("rusd_client_certificate_expiry_seconds");
     }
+}
+
+const STANDBY_LAG: &str = "rusd_standby_lag_seconds";
+
+/// The lag on a standby's metrics page, if the standby knows it.
+pub fn standby_lag_secs(page: &HttpResponse) -> Option<f64> {
+    page.metric(STANDBY_LAG).filter(|secs| secs.is_finite())
 }
 
 fn as_time<S: Serializer>(secs: &Option<i64>, serializer: S) -> Result<S::Ok, S::Error> {

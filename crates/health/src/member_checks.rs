@@ -6,6 +6,8 @@ use rusd_gocompat::iec_bytes;
 
 /// Quota usage at which a finding is reported.
 const QUOTA_WARN_PERCENT: u64 = 80;
+/// The same as in the alert `rusdStandbyLags`.
+const STANDBY_LAG_MAX_SECS: f64 = 30.0;
 const DAY_SECS: i64 = 24 * 60 * 60;
 /// Smaller databases are not worth defragmenting.
 const MIN_DEFRAG_BYTES: u64 = 100 << 20;
@@ -58,6 +60,20 @@ pub fn overloads(context: &CheckContext<'_>) -> Vec<Finding> {
         finding("overloaded", member, text, vec![context.connection.rusd("top")])
     };
     context.reachable().filter(|member| member.is_overloaded == Some(true)).map(of).collect()
+}
+
+pub fn standbys(context: &CheckContext<'_>) -> Vec<Finding> {
+    let of = |member: &Member| {
+        let lag = match member.standby_lag_secs {
+            Some(secs) if secs > STANDBY_LAG_MAX_SECS => format!("may lack the last {secs:.0} s"),
+            None if member.behind_entries > Some(0) => "has not caught up yet".into(),
+            _ => return None,
+        };
+        let text =
+            format!("Standby {} {lag}. Check its disk, and its link to the voters.", member.name);
+        Some(finding("standby_lags", member, text, vec![context.log_of(member)]))
+    };
+    context.reachable().filter(|member| member.is_standby).filter_map(of).collect()
 }
 
 pub fn scrubs(context: &CheckContext<'_>) -> Vec<Finding> {
@@ -177,6 +193,7 @@ pub fn space(context: &CheckContext<'_>) -> Vec<Finding> {
         {
             let effect = match member.canary {
                 Some(_) => "A full disk stops this canary.".to_owned(),
+                None if member.is_standby => "A full disk stops this standby.".to_owned(),
                 None => format!("Writes are rejected below {}.", iec_bytes(low)),
             };
             let text =

@@ -33,6 +33,7 @@ pub struct MemberReport {
     pub peer_urls: Vec<String>,
     pub client_urls: Vec<String>,
     pub is_learner: bool,
+    pub is_standby: bool,
     /// `None` if it does not respond.
     pub state: Option<ReportedState>,
 }
@@ -68,6 +69,7 @@ impl ClusterReport {
             name: if report.name.is_empty() { id.clone() } else { report.name.clone() },
             id,
             is_voter: !report.is_learner,
+            is_standby: report.is_standby,
             peer_urls: report.peer_urls.clone(),
             ..Member::default()
         };

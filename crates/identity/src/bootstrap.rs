@@ -36,6 +36,7 @@ use crate::remote::{self, RemoteCluster, RemoteMember};
 use crate::{self as identity, InitialMember, StoredIdentity};
 use rusd_config::names::{ETCD_VERSION, major_minor};
 use rusd_config::{Config, Discovery, Registry, urls};
+use rusd_storage::command::STANDBYS_SINCE;
 use rusd_transport::Dialer;
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -307,7 +308,10 @@ async fn join_via(
         return Ok(StoredIdentity { format: identity::CANARY_FORMAT, ..identity_in(&remote, id) });
     }
     let joining = joining_identity(dialer, &remote, id).await?;
-    if remote.members.iter().filter(|member| member.is_learner).count() > config.max_learners {
+    // The list shows standbys as learners. Where there may be some, only the leader counts.
+    let may_have_standbys = remote.protocol.is_some_and(|(oldest, _)| oldest >= STANDBYS_SINCE);
+    let learners = remote.members.iter().filter(|member| member.is_learner).count();
+    if learners > config.max_learners && !may_have_standbys {
         return Err(BootstrapError::TooManyLearners);
     }
     let started =

@@ -85,7 +85,8 @@ pub enum BootstrapError {
     NothingToForce(PathBuf),
     #[error(
         "--force-new-cluster: member {0:x} is a learner, so it may lack acknowledged writes; \
-         use the data dir of a voter"
+         use the data dir of a voter. For a standby, start it without the flag, and run \
+         `rusd promote`"
     )]
     ForcedLearner(u64),
     #[error(

@@ -8,6 +8,7 @@
 
 pub mod bootstrap;
 pub mod canary;
+pub mod departure;
 mod directory;
 pub mod discovery;
 pub mod drop_in;

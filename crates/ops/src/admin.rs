@@ -2,7 +2,7 @@
 //! `bundle`, `send-snapshot` and `stage-restore`. They never prompt, and leave stdout alone.
 
 use crate::members;
-use crate::status::{Inspector, PROBE_TIMEOUT, inspect_cluster};
+use crate::status::{Inspector, Listing, PROBE_TIMEOUT, inspect_cluster};
 use rusd_client::pb::{Member, MemberAddRequest, MemberRemoveRequest};
 use rusd_ctl::args::{Arg, Command, CommandPath, DEFAULT_COMMAND};
 use rusd_ctl::client::{Client, Deadline, RpcError, method, quiet_client};
@@ -91,7 +91,12 @@ impl Admin {
 
     /// Returns the member list, which requires a quorum.
     pub fn members(&self) -> Result<Vec<Member>, AdminError> {
-        self.request(async |client, deadline| Ok(client.members(true, deadline).await?.members))
+        Ok(self.listing()?.members)
+    }
+
+    /// Like [`Self::members`], and tells the standbys apart.
+    pub fn listing(&self) -> Result<Listing, AdminError> {
+        self.request(async |client, deadline| Listing::of(&client, true, deadline).await)
     }
 
     /// Returns the revision of one endpoint.
@@ -122,7 +127,12 @@ impl Admin {
 
     /// Adds a member unless it is one, with the checks and retries of `rusd add`.
     pub fn add(&self, name: &str, peer_urls: &str) -> Result<(), AdminError> {
-        block_on(members::add_quietly(self.invocation(), name, peer_urls))
+        block_on(members::add_quietly(self.invocation(), name, peer_urls, false))
+    }
+
+    /// Like [`Self::add`], for a standby.
+    pub fn add_standby(&self, name: &str, peer_urls: &str) -> Result<(), AdminError> {
+        block_on(members::add_quietly(self.invocation(), name, peer_urls, true))
     }
 
     /// Replaces a member that is down, with the checks and retries of `rusd replace`.

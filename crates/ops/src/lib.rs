@@ -9,7 +9,7 @@
 //! | `rusd limit` | `limits/` |
 //! | `rusd history`, `rusd diff`, `rusd undo`, `rusd snapshot get` | `undo/` |
 //! | `rusd copy` | `copy/` |
-//! | `rusd add`, `rusd replace` | `members/` |
+//! | `rusd add`, `rusd replace`, `rusd promote`, `rusd switch` | `members/` |
 //! | `rusd to-etcd` | `to_etcd.rs` |
 
 pub mod admin;

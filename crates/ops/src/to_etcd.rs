@@ -50,7 +50,7 @@ static TO_ETCD: Command = Command {
         Flag::new("data-dir", FlagKind::Text, "", "The member's --data-dir, or ETCD_DATA_DIR"),
         Flag::new("wal-dir", FlagKind::Text, "", "The member's --wal-dir, or ETCD_WAL_DIR"),
         Flag::bool("check", "Only report what stands in the way, and the space that etcd needs"),
-        Flag::bool("force", "Convert despite limits, pending voters or a CORRUPT alarm"),
+        Flag::bool("force", "Convert despite limits, pending voters, standbys or a CORRUPT alarm"),
         Flag::bool("undo", "Put rusd's files back, if etcd has neither voted nor appended"),
     ],
     ..DEFAULT_COMMAND
@@ -277,6 +277,11 @@ async fn check_cluster(mut call: Invocation, version: &str, report: &mut Report)
     let inspector = Inspector::new(settings.clone(), timeout)?;
     let cluster = inspect_cluster(&inspector).await?;
     check_members(&cluster, report);
+    for Member { name, id, .. } in cluster.members.iter().filter(|it| it.is_standby) {
+        report.obstacles.push(format!(
+            "{name} is a standby, and etcd has none. Run `etcdctl member remove {id}`"
+        ));
+    }
     check_coverage(&cluster, report);
     match have_equal_data(&inspector, &cluster, settings.command_timeout).await {
         Some(true) => {}

@@ -85,7 +85,7 @@ impl Namespace {
             "/rusd.inspect.Inspect/Clients" => {
                 Status::permission_denied("not within a namespace").into_http()
             }
-            path if ["/rusd.limits.", "/rusd.repair.", "/rusd.revisions."]
+            path if ["/rusd.limits.", "/rusd.repair.", "/rusd.revisions.", "/rusd.sites."]
                 .iter()
                 .any(|service| path.starts_with(service)) =>
             {

@@ -20,6 +20,7 @@ pub mod peers;
 pub mod prefix_stats;
 pub mod repair;
 pub mod requests;
+pub mod standby;
 pub mod status;
 pub mod verdict;
 
@@ -74,6 +75,8 @@ pub struct Server {
     pub drain_requested: parking_lot::Mutex<Option<std::time::Instant>>,
     /// Cached status of the other members.
     pub peer_status: overview::PeerStatusCache,
+    /// The lag and the promotion of a standby.
+    pub standby: standby::Standby,
     /// Set on a canary.
     pub verdict: Option<Arc<verdict::Verdict>>,
 }

@@ -1,7 +1,7 @@
 //! The server's side of the peer protocol: peer admission, RPC handlers, and lease forwarding to
 //! the leader.
 
-use crate::background::{corruption, low_disks, slow_disk};
+use crate::background::{corruption, leader_priority, low_disks, slow_disk};
 use crate::consensus::Consensus;
 use crate::consensus::commit_stall::Stall;
 use crate::leases::{LeaderLeases, RenewWait, TimeToLive};
@@ -10,6 +10,7 @@ use futures::future::BoxFuture;
 use parking_lot::RwLock;
 use rusd_config::names::ETCD_VERSION;
 use rusd_identity::Identity;
+use rusd_identity::departure::Departure;
 use rusd_logging as logging;
 use rusd_network::caller::DataDirBindings;
 use rusd_network::membership::{FencingReason, MemberBinding, Standing};
@@ -18,6 +19,7 @@ use rusd_network::{
 };
 use rusd_storage::apply::State;
 use rusd_storage::cluster::Origin;
+use rusd_storage::command::MemberRecord;
 use rusd_storage::raft::run_blocking;
 use rusd_storage::raft::types::Vote;
 use std::collections::HashMap;
@@ -36,6 +38,7 @@ pub struct StateRoster {
     /// Origin of the cluster incarnation that this member belongs to, or will join.
     origin: AtomicU64,
     has_joined: AtomicBool,
+    departure: RwLock<Departure>,
 }
 
 impl StateRoster {
@@ -43,8 +46,9 @@ impl StateRoster {
     pub fn new(identity: &Identity, state: Arc<State>) -> Arc<Self> {
         let me =
             RwLock::new(Caller::new(identity.cluster_id, identity.member_id, identity.data_dir_id));
-        let (generation, data_dirs, origin, has_joined) = Default::default();
-        let roster = Arc::new(Self { me, state, generation, data_dirs, origin, has_joined });
+        let (generation, data_dirs, origin, has_joined, departure) = Default::default();
+        let roster =
+            Arc::new(Self { me, state, generation, data_dirs, origin, has_joined, departure });
         roster.refresh();
         roster
     }
@@ -52,10 +56,19 @@ impl StateRoster {
     fn refresh(&self) {
         let members = self.state.members();
         logging::register_members(members.iter().map(|member| (member.id, member.name.clone())));
-        *self.data_dirs.write() =
-            members.iter().map(|member| (member.id, member.data_dir_id)).collect();
+        // The lock also keeps a concurrent call from undoing a departure.
+        let departure = self.departure.write();
+        let incarnation = self.state.incarnation();
+        let has_left = departure.formers.contains(&incarnation);
+        // A peer that knows no incarnation yet matches any. So a standby that has left also stops
+        // recognizing the data dirs of the members that stay behind.
+        let binding = |member: &MemberRecord| {
+            let stays_behind = has_left && !departure.ids.contains(&member.id);
+            (member.id, if stays_behind { u64::MAX } else { member.data_dir_id })
+        };
+        *self.data_dirs.write() = members.iter().map(binding).collect();
         let me = Caller {
-            incarnation: self.state.incarnation(),
+            incarnation: if has_left { departure.incarnation } else { incarnation },
             bindings: DataDirBindings::of(&members),
             ..*self.me.read()
         };
@@ -65,6 +78,22 @@ impl StateRoster {
             self.origin.store(origin.number(), Ordering::Release);
         }
         self.generation.fetch_add(1, Ordering::Release);
+    }
+
+    /// The incarnation whose peers this member accepts.
+    pub fn incarnation(&self) -> u64 {
+        self.me.read().incarnation
+    }
+
+    /// How this member last left its voters as a standby; the default if it never has.
+    pub fn departure(&self) -> Departure {
+        self.departure.read().clone()
+    }
+
+    /// From here on, only the peers of that new incarnation are accepted.
+    pub fn set_departure(&self, departure: Departure) {
+        *self.departure.write() = departure;
+        self.refresh();
     }
 
     /// Binds this still empty member to the incarnation with `origin`. Members of other
@@ -88,6 +117,7 @@ impl StateRoster {
             self.refresh();
             let members = self.state.members();
             let own = members.iter().find(|record| record.id == consensus.member_id());
+            consensus.set_standby(own.is_some_and(|record| record.is_standby));
             consensus.set_learner(own.map(|record| record.is_learner && !record.pending_voter));
             let links = consensus.links();
             links
@@ -190,6 +220,7 @@ impl LocalMember for PeerHandler {
             ) || !self.server.repair.condition().is_serving(),
             is_damaged: repair::is_damaged(&self.server),
             is_unconfirmed_copy: true,
+            leader_priority: leader_priority::offered(&self.server),
             applied_index: Some(self.server.state.applied().map_or(0, |applied| applied.index)),
             revision: self.server.state.store().revision(),
             etcd_version: ETCD_VERSION.into(),

@@ -469,6 +469,9 @@ pub struct PingResponse {
     /// only a leader sets it
     #[prost(bool, tag = "23")]
     pub commits_are_stalled: bool,
+    /// 0 while it would be a bad leader
+    #[prost(uint64, tag = "24")]
+    pub leader_priority: u64,
 }
 /// The bytes that have arrived from the caller, also of incomplete messages.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -535,6 +538,8 @@ pub struct ReplaceRequest {
     /// from the response to that question
     #[prost(fixed64, tag = "4")]
     pub incarnation: u64,
+    #[prost(bool, tag = "5")]
+    pub is_standby: bool,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ReplaceResponse {

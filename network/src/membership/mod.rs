@@ -20,10 +20,12 @@
 //! | [`Rejections::fence`], [`Acknowledged`] | Must this member stop serving? |
 //! | [`Standing::counts`] | Does this vote count? |
 //! | [`Voters`] | When does a new voter get its vote, and which changes are safe? |
+//! | [`may_promote`], [`first_voter`] | May these standbys become a cluster, and who begins it? |
 
 mod admission;
 mod bootstrap;
 mod fencing;
+mod standbys;
 mod standing;
 mod voters;
 
@@ -31,6 +33,7 @@ pub use admission::{MemberBinding, Verdict, admit};
 pub use bootstrap::{BootstrapAction, GracePeriod, InitialPeer, decide_bootstrap, votes_for};
 pub(crate) use fencing::MAX_PEERS;
 pub use fencing::{Acknowledged, FencingReason, LocalView, Rejection, Rejections};
+pub use standbys::{PromotionRefusal, STANDBYS_MAX, first_voter, may_promote};
 pub use standing::Standing;
 pub use voters::{UnsafeChange, Voters, is_voter};
 

@@ -71,8 +71,15 @@ pub async fn send(
     );
     let mut attempt = SendAttempt::new(links, target, &outgoing);
     let is_resumable = outgoing.is_pruned();
-    let result =
-        resume_or_send(links, target, client, vote, outgoing, head, &mut attempt.from).await;
+    let mut deferred = links.deferred_standbys.subscribe();
+    let sending = resume_or_send(links, target, client, vote, outgoing, head, &mut attempt.from);
+    let result = tokio::select! {
+        biased;
+        _ = deferred.wait_for(|ids| ids.contains(&target)) => Err(Status::resource_exhausted(
+            "the snapshot for this standby holds back space that the leader needs",
+        )),
+        result = sending => result,
+    };
     match &result {
         Ok(_) => attempt.hold.record_outcome(true),
         Err(status) if is_refusal(status) => {}

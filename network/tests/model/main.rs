@@ -5,6 +5,7 @@
 //! `MODEL_EVENTS=1` allows one more fault in each search.
 
 mod properties;
+mod sites;
 mod steps;
 mod world;
 
@@ -212,4 +213,43 @@ fn three_members_grow_to_five() {
 fn five_members_have_every_fault() {
     let kinds = &[Wipe, Restore, Rollback, Force, Change, Partition];
     check(&running(5, empty(5, 5, kinds, 3, 0)), &[]);
+}
+
+/// The hosts after the initial members are standbys.
+fn with_standbys(scenario: Scenario) -> Scenario {
+    let mut scenario = running(scenario.initial_members, scenario);
+    for host in scenario.initial_members..scenario.hosts {
+        scenario.before.extend([Action::AddStandby(0, host), Action::Start(host), Action::Lead(0)]);
+    }
+    scenario
+}
+
+#[test]
+fn voters_and_standbys_swap_their_roles() {
+    check(&with_standbys(empty(4, 2, &[Switch, Write, Partition], 3, 1)), &[]);
+}
+
+#[test]
+fn several_operators_promote_the_standbys() {
+    let properties = vec![
+        NoWriteIsLost,
+        HistoriesNeverMix,
+        ServingQuorumsStay,
+        ConnectedStandbysMakeOneCluster,
+        PromotionKeepsEveryLog,
+    ];
+    let site = |hosts, events, crashes| Scenario {
+        properties: properties.clone(),
+        ..with_standbys(empty(hosts, 1, &[Promotion, Write, Partition], events, crashes))
+    };
+    check(
+        &site(3, 2, 1),
+        &[
+            (DisabledRule::NoStandbyIsLeftOut, ConnectedStandbysMakeOneCluster),
+            (DisabledRule::FinalDeparture, PromotionKeepsEveryLog),
+        ],
+    );
+    let mut three = site(4, 0, 0);
+    three.before.extend([Action::Crash(3), Action::Write(0), Action::Crash(0)]);
+    check(&three, &[]);
 }

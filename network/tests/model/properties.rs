@@ -26,6 +26,10 @@ pub enum Property {
     NoOtherExit,
     PodsNeverBootstrapBesideData,
     AllowedChangesCommit,
+    /// 8.
+    ConnectedStandbysMakeOneCluster,
+    /// 8.
+    PromotionKeepsEveryLog,
     /// Conflicts with 1.
     ListedMajorityCommits,
     /// Conflicts with 3.
@@ -74,9 +78,11 @@ impl<'a> Observer<'a> {
         let mut stopping = network.running().filter(|host| stops(*host));
         let mut pings = self.pings.iter().map(|(from, id, _)| (*from, host_of(*id)));
         match property {
-            HistoriesNeverMix | PodsNeverBootstrapBesideData | AllowedChangesCommit => {
-                self.state.violation != Some(property)
-            }
+            HistoriesNeverMix
+            | PodsNeverBootstrapBesideData
+            | AllowedChangesCommit
+            | ConnectedStandbysMakeOneCluster
+            | PromotionKeepsEveryLog => self.state.violation != Some(property),
             NoWriteIsLost => network.running().all(|host| !self.serves_without_a_write(host)),
             BothSidesReport => self.pings.iter().all(|&(from, id, verdict)| {
                 let to = host_of(id);

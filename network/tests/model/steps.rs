@@ -24,6 +24,9 @@ pub enum EventKind {
     Change,
     Damage,
     Partition,
+    Switch,
+    /// Any operators take any steps that the members allow.
+    Promotion,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -59,6 +62,13 @@ pub enum Action {
     Replace(usize, usize),
     /// The host moves to the other side of the partition.
     Partition(usize),
+    AddStandby(usize, usize),
+    /// A leader swaps the role of a voter or a standby.
+    Switch(usize, u64),
+    /// A standby leaves its voters, together with the hosts of these bits.
+    Leave(usize, u8),
+    /// A standby that has left begins the new incarnation.
+    Begin(usize),
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -155,6 +165,7 @@ impl Scenario {
             actions.extend(
                 each.into_iter().filter_map(|(action, is_possible)| is_possible.then_some(action)),
             );
+            actions.extend(self.site_actions(&network, state, at));
             if leads && !network.disk(at).lags {
                 // A forced start purges the log.
                 let is_purged = network.disk(at).log.iter().any(|it| matches!(it, Entry::Force(_)));
@@ -289,6 +300,9 @@ impl Scenario {
             }
             Action::Replace(at, host) => return self.replace(&network, state, at, host),
             Action::Partition(at) => next.hosts[at].is_partitioned ^= true,
+            Action::AddStandby(..) | Action::Switch(..) | Action::Leave(..) | Action::Begin(_) => {
+                self.site_step(&network, &mut next, action)?
+            }
         }
         let is_event = matches!(
             action,
@@ -301,6 +315,7 @@ impl Scenario {
                 | Action::Write(_)
                 | Action::Add(..)
                 | Action::Remove(..)
+                | Action::Switch(..)
         );
         next.events -= u8::from(
             is_event || matches!(action, Action::Partition(at) if next.hosts[at].is_partitioned),
@@ -406,7 +421,7 @@ impl Scenario {
     }
 
     /// A change of voters takes effect when it is appended, so the new voters must commit it.
-    fn commit(&self, state: &mut State, leader: usize, entry: Entry) {
+    pub fn commit(&self, state: &mut State, leader: usize, entry: Entry) {
         state.log(leader).push(entry);
         if !self.network(state).commits(leader) {
             state.violation = Some(Property::AllowedChangesCommit);
@@ -465,7 +480,7 @@ impl Scenario {
 }
 
 impl State {
-    fn disk(&mut self, host: usize) -> &mut Disk {
+    pub fn disk(&mut self, host: usize) -> &mut Disk {
         self.hosts[host].disk.as_mut().expect("it has a disk")
     }
 
@@ -496,6 +511,7 @@ impl State {
             log,
             term: 0,
             lags: false,
+            departures: Vec::new(),
         };
         self.hosts[at] = Host {
             disk: Some(disk),

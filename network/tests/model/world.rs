@@ -10,7 +10,7 @@ use rusd_network::membership::{
 };
 use rusd_storage::cluster::{Cluster, IMPORTS_BEGIN, Origin};
 use rusd_storage::command::change_member::Change;
-use rusd_storage::command::{ChangeMember, MemberRecord, PublishMember};
+use rusd_storage::command::{ChangeMember, KeepSite, MemberRecord, PublishMember};
 use rusd_storage::types::LogPosition;
 use std::sync::Arc;
 
@@ -33,6 +33,10 @@ pub enum DisabledRule {
     UnanimousBootstrap,
     /// Every new voter is pending until it has caught up.
     FreeVotes,
+    /// A standby is promoted although it reaches another one that is left out.
+    NoStandbyIsLeftOut,
+    /// A standby that has left still follows its voters.
+    FinalDeparture,
 }
 
 /// A log entry. A member id is a multiple of ten plus its host, which is also its peer URL.
@@ -55,17 +59,27 @@ pub enum Entry {
     Remove(u64),
     Force(u64),
     Write,
+    AddStandby(u64),
+    /// Whether the member is a standby from here on.
+    SetRole(u64, bool),
+    /// The first voter of promoted standbys, and their hosts as bits.
+    KeepSite(u64, u8),
 }
 
 /// The entries that tell histories apart: the first two, and each forced start. `None` until a
 /// member has published itself.
 pub fn history(log: &[Entry]) -> Option<Vec<Entry>> {
-    let forced = log.iter().filter(|entry| matches!(entry, Entry::Force(_)));
+    let forced = log.iter().filter(|entry| matches!(entry, Entry::Force(_) | Entry::KeepSite(..)));
     Some(log.get(..2)?.iter().chain(forced).copied().collect())
 }
 
 pub fn host_of(id: u64) -> usize {
     (id % 10) as usize
+}
+
+/// The members on the hosts whose bits are set.
+pub fn ids_on(site: u8, records: &[MemberRecord]) -> Vec<u64> {
+    records.iter().map(|it| it.id).filter(|id| site >> host_of(*id) & 1 == 1).collect()
 }
 
 pub fn initial_id(host: usize) -> u64 {
@@ -83,6 +97,8 @@ pub struct Disk {
     pub term: u8,
     /// The last entry adds a member, and isn't applied yet. All others always are.
     pub lags: bool,
+    /// Each time that it has left its voters: the hosts that leave, and the length of its log.
+    pub departures: Vec<(u8, usize)>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
@@ -158,6 +174,22 @@ impl Member {
                     Some(Change::KeepOnly(id))
                 }
                 Entry::Write => None,
+                Entry::AddStandby(id) => Some(Change::Add(MemberRecord {
+                    id,
+                    peer_urls: urls(id),
+                    is_learner: true,
+                    is_standby: true,
+                    ..Default::default()
+                })),
+                Entry::SetRole(id, true) => Some(Change::Demote(id)),
+                Entry::SetRole(id, false) => Some(Change::Activate(id)),
+                Entry::KeepSite(voter, site) => {
+                    cluster.set_incarnation(site.into());
+                    Some(Change::KeepSite(KeepSite {
+                        voter,
+                        ids: ids_on(site, &cluster.members()),
+                    }))
+                }
             };
             cluster.change(&ChangeMember { change }).expect("it was checked");
             applied = Some(LogPosition {
@@ -170,6 +202,8 @@ impl Member {
         }
         let incarnation =
             if without == Some(DisabledRule::IncarnationIds) { 0 } else { cluster.incarnation() };
+        let left = disk.departures.last().filter(|_| without != Some(DisabledRule::FinalDeparture));
+        let incarnation = left.map_or(incarnation, |(site, _)| (*site).into());
         let records = cluster.members();
         let (cluster, applied, membership) = before_last.unwrap_or((cluster, applied, membership));
         let bindings = if without == Some(DisabledRule::IncarnationIds) {

@@ -32,6 +32,13 @@
 {{- $former := lookup "v1" "ConfigMap" .Release.Namespace $name }}
 {{- $running := lookup "apps/v1" "StatefulSet" .Release.Namespace $name }}
 {{- $founded := or (eq (dig "data" "RUSD_FOUNDED" "" $former) "true") (gt (int (dig "status" "readyReplicas" 0 $running)) 0) }}
+{{- with .Values.otherSite }}
+{{- if not $.Values.tls.secret }}
+{{- fail "otherSite needs tls.secret, with a certificate that the members of both sites accept" }}
+{{- end }}
+{{- $clients = concat $clients . }}
+{{- $founded = true }}
+{{- end }}
 apiVersion: v1
 kind: ConfigMap
 metadata:
@@ -44,6 +51,9 @@ data:
   # For earlier releases, whose job runs before a rollback. The members' pods override it.
   ETCDCTL_ENDPOINTS: {{ join "," $clients }}
   RUSD_FOUNDED: {{ $founded | quote }}
+  {{- if .Values.otherSite }}
+  RUSD_JOIN_TWO_SITES: "true"
+  {{- end }}
   {{- with $restore.point }}
   RUSD_JOIN_RESTORE_POINT: {{ . | quote }}
   RUSD_JOIN_RESTORE_URL: {{ $restore.url | default $backup.url | quote }}

@@ -157,7 +157,12 @@ spec:
             failureThreshold: 8
           readinessProbe:
             httpGet:
+              {{- if .Values.otherSite }}
+              # A standby that was never ready would stop each rolling update.
+              path: /readyz?exclude=non_learner
+              {{- else }}
               path: /readyz
+              {{- end }}
               port: metrics
             periodSeconds: 2
             timeoutSeconds: 15

@@ -42,8 +42,14 @@ impl RunningCluster {
     }
 
     /// Adds a member unless it is one, and makes its settings join the cluster. Returns its ID.
-    pub fn add(&self, name: &str, settings: &mut EnvFile) -> Result<u64, MembershipError> {
-        self.0.add(name, peer_urls(settings))?;
+    pub fn add(
+        &self,
+        name: &str,
+        settings: &mut EnvFile,
+        is_standby: bool,
+    ) -> Result<u64, MembershipError> {
+        let add = if is_standby { Admin::add_standby } else { Admin::add };
+        add(&self.0, name, peer_urls(settings))?;
         let members = self.0.members()?;
         let own = members.iter().find(|member| is_at(member, settings));
         let id = own.ok_or(MembershipError::NotListed)?.id;

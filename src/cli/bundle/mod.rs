@@ -82,6 +82,12 @@ pub fn command() -> Command {
                 .conflicts_with("hosts")
                 .help("Replace a member that is down with an empty one on this host"),
         )
+        .arg(
+            Arg::new("standby")
+                .long("standby")
+                .action(clap::ArgAction::SetTrue)
+                .help("Add the host as a standby for a second site, which never votes"),
+        )
 }
 
 /// Why bundles can't be written.
@@ -114,6 +120,8 @@ enum BundleError {
     Syntax { path: PathBuf, error: UnterminatedValue },
     #[error("{0} names the CA's key, which must stay off the members' hosts")]
     CaKey(String),
+    #[error("--standby adds one host to a running cluster")]
+    Standby,
 }
 
 /// A cluster's directory, with the settings in it.
@@ -122,6 +130,8 @@ struct BundleDirectory {
     path: PathBuf,
     shared: EnvFile,
     members: BTreeMap<String, EnvFile>,
+    /// Whether a host that joins becomes a standby.
+    adds_standby: bool,
 }
 
 pub fn run(matches: &ArgMatches) -> ExitCode {
@@ -135,7 +145,7 @@ pub fn run(matches: &ArgMatches) -> ExitCode {
         print_stderr("Error: two members have the same name or address\n");
         return ExitCode::from(EXIT_USAGE);
     }
-    match write_all(directory, &hosts, replacement.is_some()) {
+    match write_all(directory, &hosts, replacement.is_some(), matches.get_flag("standby")) {
         Ok(output) => print(&output),
         Err(error) => {
             print_stderr(&format!("Error: {error}\n"));
@@ -145,8 +155,16 @@ pub fn run(matches: &ArgMatches) -> ExitCode {
 }
 
 /// Returns the text to print.
-fn write_all(path: &Path, hosts: &[Host], replaces: bool) -> Result<String, BundleError> {
-    let mut directory = BundleDirectory::read(path)?;
+fn write_all(
+    path: &Path,
+    hosts: &[Host],
+    replaces: bool,
+    adds_standby: bool,
+) -> Result<String, BundleError> {
+    let mut directory = BundleDirectory { adds_standby, ..BundleDirectory::read(path)? };
+    if adds_standby && (hosts.len() != 1 || directory.members.is_empty()) {
+        return Err(BundleError::Standby);
+    }
     match hosts {
         [] if directory.members.is_empty() => return Err(BundleError::NoMembers(path.into())),
         [] => {}
@@ -185,8 +203,12 @@ fn write_all(path: &Path, hosts: &[Host], replaces: bool) -> Result<String, Bund
 impl BundleDirectory {
     fn read(path: &Path) -> Result<Self, BundleError> {
         let absolute = std::path::absolute(path).map_err(failed(path))?;
-        let mut directory =
-            Self { path: absolute, shared: EnvFile::default(), members: BTreeMap::new() };
+        let mut directory = Self {
+            path: absolute,
+            shared: EnvFile::default(),
+            members: BTreeMap::new(),
+            adds_standby: false,
+        };
         if !path.exists() {
             return Ok(directory);
         }
@@ -281,7 +303,7 @@ impl BundleDirectory {
         if let Some(old) = replaced {
             cluster.retire(name, old, &settings).map_err(failed)?;
         }
-        let id = cluster.add(name, &mut settings).map_err(failed)?;
+        let id = cluster.add(name, &mut settings, self.adds_standby).map_err(failed)?;
         if replaced.is_some() {
             settings.set(MEMBER_ID, &id.to_string());
         }

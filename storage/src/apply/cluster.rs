@@ -44,11 +44,13 @@ pub fn change(parts: &StateParts, change: &ChangeMember) -> ApplyResult {
     })
 }
 
-/// Whether this is the entry of `--force-new-cluster`.
+/// Whether this is the entry of `--force-new-cluster`, or of the promotion of standbys.
 pub fn is_forced_start(proposal: &Proposal) -> bool {
     matches!(
         proposal.command,
-        Some(Command::ChangeMember(ChangeMember { change: Some(Change::KeepOnly(_)) }))
+        Some(Command::ChangeMember(ChangeMember {
+            change: Some(Change::KeepOnly(_) | Change::KeepSite(_))
+        }))
     )
 }
 

@@ -230,6 +230,10 @@ impl State {
     pub fn all_members(&self, test: impl FnMut(&MemberRecord) -> bool) -> bool {
         self.parts().cluster.read().records().all(test)
     }
+    /// Whether the member with this id is a standby.
+    pub fn is_standby(&self, id: u64) -> bool {
+        !self.all_members(|member| member.id != id || !member.is_standby)
+    }
     /// Where this member's Raft log holds value deltas.
     pub fn delta_entries(&self) -> &DeltaEntries {
         &self.delta_entries

@@ -45,7 +45,16 @@ impl Cluster {
                 Ok(vec![MemberDelta::Removed(*id)])
             }
             Some(Change::Promote(id)) => Ok(vec![self.promote(*id)?]),
-            Some(Change::KeepOnly(id)) => self.keep_only(*id),
+            Some(Change::KeepOnly(id)) => self.keep_only(&[*id]),
+            Some(Change::Demote(id)) => Ok(vec![self.set_standby(*id, true)?]),
+            Some(Change::Activate(id)) => Ok(vec![self.set_standby(*id, false)?]),
+            Some(Change::KeepSite(site)) => {
+                let mut deltas = self.keep_only(&site.ids)?;
+                for id in &site.ids {
+                    deltas.push(self.set_standby(*id, *id != site.voter)?);
+                }
+                Ok(deltas)
+            }
             Some(Change::Update(update)) => {
                 self.must_exist(update.id)?;
                 self.urls_must_be_free(update)?;
@@ -59,7 +68,7 @@ impl Cluster {
     fn promote(&mut self, id: u64) -> Result<MemberDelta, Rejection> {
         self.must_exist(id)?;
         let record = self.members.get_mut(&id).ok_or(Rejection::MemberNotFound)?;
-        if !record.is_learner && !record.pending_voter {
+        if record.is_standby || (!record.is_learner && !record.pending_voter) {
             return Err(Rejection::MemberNotLearner);
         }
         record.is_learner = false;
@@ -67,9 +76,17 @@ impl Cluster {
         Ok(MemberDelta::Member(record.clone()))
     }
 
-    fn keep_only(&mut self, id: u64) -> Result<Vec<MemberDelta>, Rejection> {
-        self.must_exist(id)?;
-        let others: Vec<u64> = self.members.keys().copied().filter(|other| *other != id).collect();
+    fn set_standby(&mut self, id: u64, is_standby: bool) -> Result<MemberDelta, Rejection> {
+        let record = self.members.get_mut(&id).ok_or(Rejection::MemberNotFound)?;
+        (record.is_standby, record.is_learner, record.pending_voter) =
+            (is_standby, is_standby, false);
+        Ok(MemberDelta::Member(record.clone()))
+    }
+
+    fn keep_only(&mut self, ids: &[u64]) -> Result<Vec<MemberDelta>, Rejection> {
+        ids.iter().try_for_each(|id| self.must_exist(*id))?;
+        let others: Vec<u64> =
+            self.members.keys().copied().filter(|other| !ids.contains(other)).collect();
         others.iter().for_each(|other| self.remove(*other));
         Ok(others.into_iter().map(MemberDelta::Removed).collect())
     }

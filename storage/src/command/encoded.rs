@@ -196,8 +196,15 @@ fn check_change(change: &ChangeMember, term: u64) -> Result<(), InvalidProposal>
         _ if term != 0 => {
             Err(InvalidProposal::Unknown("a membership change must not be bound to a term"))
         }
-        Some(Change::Add(_) | Change::Remove(_) | Change::Promote(_) | Change::Update(_)) => Ok(()),
-        Some(Change::KeepOnly(_)) => {
+        Some(
+            Change::Add(_)
+            | Change::Remove(_)
+            | Change::Promote(_)
+            | Change::Update(_)
+            | Change::Demote(_)
+            | Change::Activate(_),
+        ) => Ok(()),
+        Some(Change::KeepOnly(_) | Change::KeepSite(_)) => {
             Err(InvalidProposal::Unknown("a forced single-member configuration cannot be proposed"))
         }
         None => Err(InvalidProposal::Unknown("empty membership change")),

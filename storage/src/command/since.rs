@@ -35,6 +35,8 @@ pub const OVERDRAFTS_SINCE: u32 = 6;
 pub const RAISES_SINCE: u32 = 6;
 /// The version that introduced [`super::CompactRange`].
 pub const RANGE_COMPACTIONS_SINCE: u32 = 7;
+/// The version that introduced standby members.
+pub const STANDBYS_SINCE: u32 = 7;
 
 /// The oldest peer protocol whose members can read a command.
 pub fn since(command: &Command) -> u32 {
@@ -51,7 +53,9 @@ pub fn since(command: &Command) -> u32 {
         Command::Txn(txn) => txn_since(txn),
         Command::DeltaTxn(delta) => delta.txn.iter().map(txn_since).fold(DELTAS_SINCE, u32::max),
         Command::Alarm(alarm) => alarm_since(alarm),
-        Command::ChangeMember(change) => match change.change {
+        Command::ChangeMember(change) => match &change.change {
+            Some(Change::Add(record)) if record.is_standby => STANDBYS_SINCE,
+            Some(Change::Demote(_) | Change::Activate(_) | Change::KeepSite(_)) => STANDBYS_SINCE,
             Some(
                 Change::Add(_)
                 | Change::Remove(_)

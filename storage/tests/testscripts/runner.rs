@@ -185,7 +185,11 @@ impl Runner {
                 self.voters = [*id].into();
                 self.nodes.retain(|node, _| node == id);
             }
-            Change::Promote(_) | Change::KeepOnly(_) => {}
+            Change::Promote(_)
+            | Change::KeepOnly(_)
+            | Change::Demote(_)
+            | Change::Activate(_)
+            | Change::KeepSite(_) => {}
             Change::Remove(id) => {
                 self.voters.remove(id);
                 self.nodes.remove(id);

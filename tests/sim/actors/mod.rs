@@ -12,10 +12,12 @@ mod ledger;
 mod limits;
 mod locks;
 mod overload;
+mod priorities;
 mod quota;
 mod raises;
 mod scheduled_backups;
 mod sleepers;
+mod standbys;
 mod users;
 
 use crate::cluster::Cluster;
@@ -41,6 +43,8 @@ const ACTORS: &[Actor] = &[
     quota::ACTOR,
     administration::ACTOR,
     copier::ACTOR,
+    priorities::ACTOR,
+    standbys::ACTOR,
     overload::ACTOR,
 ];
 

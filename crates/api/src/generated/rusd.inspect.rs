@@ -302,6 +302,11 @@ pub struct MemberState {
     /// An etcd member, seen from a canary. `version` is etcd's, and indexes and sizes are unknown.
     #[prost(bool, tag = "11")]
     pub is_etcd: bool,
+    #[prost(bool, tag = "12")]
+    pub is_standby: bool,
+    /// A standby has every write that is older than this. 0 if that is unknown.
+    #[prost(uint64, tag = "13")]
+    pub lag_millis: u64,
 }
 /// Both substrings are matched ignoring ASCII case.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

@@ -271,6 +271,14 @@ pub const RUSD_ONLY: &[Flag] = &[
          existing one keeps its format.",
     ),
     flag(
+        "rusd-leader-priority",
+        Uint,
+        "0",
+        Implemented,
+        "A healthy voter gets the leadership from one with a lower priority, once it has been \
+         stable for ten election timeouts. Any voter may still win an election.",
+    ),
+    flag(
         "rusd-repair",
         OneOf(&["on", "off", "rejoin"]),
         "on",

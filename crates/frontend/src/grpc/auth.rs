@@ -61,9 +61,35 @@ impl Api {
         }
     }
 
+    /// A token from the log is valid on all members, which a client of both sites needs. But a
+    /// standby must also admit its users while it lags, or has no leader.
+    async fn log_in(&self, name: String, password: String) -> Result<(i64, String), Error> {
+        let server = &self.server;
+        let as_voter = async {
+            server.read.linearizable().await?;
+            self.issue_token(name.clone(), password.clone(), server.config.canary).await
+        };
+        if !server.consensus.is_standby() {
+            return as_voter.await;
+        }
+        let limit = server.config.election_timeout;
+        if rusd_server::standby::lag::of(server).is_some_and(|lag| lag < limit)
+            && let Ok(result @ (Ok(_) | Err(Error::Rejected(_)))) =
+                tokio::time::timeout(limit, as_voter).await
+        {
+            return result;
+        }
+        self.issue_token(name.clone(), password.clone(), true).await
+    }
+
     /// Verifies the password and issues a token. Retries if users or roles change during the check,
     /// because the change may affect this user.
-    async fn log_in(&self, name: String, password: String) -> Result<(i64, String), Error> {
+    async fn issue_token(
+        &self,
+        name: String,
+        password: String,
+        is_local: bool,
+    ) -> Result<(i64, String), Error> {
         loop {
             let auth = self.server.state.auth();
             if !auth.is_enabled() {
@@ -80,7 +106,7 @@ impl Api {
             }
             let tokens = self.access.tokens();
             let signed = |auth_revision| tokens.sign(&name, auth_revision, user.password_hash());
-            if self.server.config.canary {
+            if is_local {
                 let issue = || tokens.issue_local(&name, auth.revision());
                 let token = signed(auth.revision()).map_or_else(issue, Ok)?;
                 // From here on a revocation finds the token.
@@ -156,7 +182,6 @@ impl Auth for Api {
         let caller = request.extensions().get::<Arc<ClientConn>>().cloned();
         let (credentials, pb::AuthenticateRequest { name, password }) = unpack(request);
         credentials.audit(|call| call.set_target(&name));
-        self.server.read.linearizable().await?;
         let (revision, token) = self.log_in(name.clone(), password).await?;
         credentials.audit(|call| call.set_user(&name));
         if let Some(caller) = caller {

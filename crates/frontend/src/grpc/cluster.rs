@@ -11,12 +11,15 @@ use tonic::{Request, Response, Status};
 
 impl Api {
     /// Authorizes a membership change, and returns who asks for it.
-    async fn administrator(&self, credentials: &Credentials) -> Result<Principal, Status> {
+    pub(super) async fn administrator(
+        &self,
+        credentials: &Credentials,
+    ) -> Result<Principal, Status> {
         self.access.require_root(credentials).await?;
         Ok(self.access.actor(credentials, self.access.principal(credentials).await?))
     }
 
-    async fn change_member(
+    pub(super) async fn change_member(
         &self,
         change: Change,
         credentials: &Credentials,

@@ -130,8 +130,12 @@ impl Inspect for Api {
         let member = |member: MemberRecord| {
             let figures = reports.remove(&member.id).map(|report| report.response);
             let (answers, figures) = (figures.is_some(), figures.unwrap_or_default());
+            let page = rusd_health::HttpResponse { text: figures.metrics, date_secs: None };
             pb::MemberState {
                 id: member.id,
+                is_standby: member.is_standby,
+                lag_millis: rusd_health::standby_lag_secs(&page)
+                    .map_or(0, |secs| (secs * 1000.0).ceil() as u64),
                 name: member.name,
                 client_urls: member.client_urls,
                 is_learner: member.is_learner && !member.pending_voter,

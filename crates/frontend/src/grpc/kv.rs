@@ -358,7 +358,7 @@ impl Api {
     }
 
     /// Waits until the local state is fresh enough for a read at `revision`. Fails if it is known
-    /// to be corrupt, or for a linearizable read on a learner that is no canary.
+    /// to be corrupt, or for a linearizable read on a learner that is no standby or canary.
     pub(super) async fn read_barrier(
         &self,
         serializable: bool,
@@ -370,7 +370,8 @@ impl Api {
         if serializable {
             return Ok(self.catch_up_to(revision).await?);
         }
-        if self.server.consensus.is_learner() && !self.server.config.canary {
+        let consensus = &self.server.consensus;
+        if consensus.is_learner() && !consensus.is_standby() && !self.server.config.canary {
             return Err(status::not_for_learner());
         }
         Ok(self.server.read.linearizable().await?)

@@ -35,6 +35,7 @@ pub mod response_budget;
 mod response_size;
 mod revisions;
 mod search;
+mod sites;
 mod snapshot;
 pub mod transport;
 mod watch;

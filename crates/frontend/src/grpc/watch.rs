@@ -12,9 +12,10 @@ use futures::{Stream, StreamExt};
 use rusd_api::etcdserverpb::{self as pb, watch_request::RequestUnion};
 use rusd_api::mvccpb;
 use rusd_logging::spans::{ParentSpan, Span};
-use rusd_server::Error;
 use rusd_server::access::Credentials;
 use rusd_server::repair::Condition;
+use rusd_server::standby::promotion;
+use rusd_server::{Error, Server};
 use rusd_watch::client_stats::ClientConn;
 use rusd_watch::watcher::Filters;
 use rusd_watch::{CreateRequest, Event, Response, WatchStream, stream};
@@ -46,6 +47,8 @@ impl pb::watch_server::Watch for Api {
             fragment_bytes: config.max_request_bytes + GRPC_OVERHEAD_BYTES,
         };
         let stream = WatchStream::open_for(caller.clone(), self.hub.clone(), options);
+        // A promotion ends the open streams. So this check must follow the opening.
+        refuse_during_promotion(&self.server)?;
         let failed = stream.failed();
         let requests = Some(RequestReader::new(requests, self.budgets.clone()));
         // After `Unavailable` clients resume their watches at the same revision, on another member
@@ -75,11 +78,19 @@ impl pb::watch_server::Watch for Api {
         });
         let server = self.server.clone();
         let end = futures::stream::once(async move {
+            refuse_during_promotion(&server)?;
             let hangs = Status::unavailable("etcdserver: this member's disk does not respond");
             Err(if server.consensus.has_hanging_disk() { hangs } else { damage })
         });
         Ok(tonic::Response::new(Box::pin(responses.take_until(failed).chain(end).fuse())))
     }
+}
+
+fn refuse_during_promotion(server: &Server) -> Result<(), Status> {
+    if server.consensus.is_standby() && promotion::is_waiting(server) {
+        return Err(Status::unavailable("etcdserver: this standby is being promoted"));
+    }
+    Ok(())
 }
 
 struct WatchSession {

@@ -83,6 +83,7 @@ pub(super) fn read(page: &mut Page, server: &Server) {
         "The number of peers whose data belong to another history of this cluster.",
         server.consensus.links().conflicts.peers().len() as f64,
     );
+    standby(page, server);
     repair(page, server);
     certificates(page, server);
     backups(page, server);
@@ -140,6 +141,16 @@ fn certificates(page: &mut Page, server: &Server) {
     if let Some((_, left)) = server.certificates.clients().first() {
         let help = "Seconds until the first certificate expires that this member's clients use.";
         page.gauge("rusd_client_certificate_expiry_seconds", help, *left as f64);
+    }
+}
+
+fn standby(page: &mut Page, server: &Server) {
+    let help = "How often the hash of a standby has equaled that of this member as its leader.";
+    page.counter("rusd_standby_hash_matches_total", help, &server.standby.hash_matches);
+    if server.consensus.is_standby() {
+        let lag =
+            rusd_server::standby::lag::of(server).map_or(f64::INFINITY, |lag| lag.as_secs_f64());
+        page.gauge("rusd_standby_lag_seconds", "This standby has every write that is older.", lag);
     }
 }
 

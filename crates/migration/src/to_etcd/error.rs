@@ -36,6 +36,11 @@ pub enum Obstacle {
     )]
     PendingVoter(u64),
     #[error(
+        "member {0:x} is a standby, and etcd has none. Run `etcdctl member remove {0:x}`; --force \
+         makes it a learner"
+    )]
+    Standby(u64),
+    #[error(
         "the CORRUPT alarm is active. Replace the member that `etcdctl alarm list` names, and run \
          `etcdctl alarm disarm`; --force keeps the alarm"
     )]
@@ -68,7 +73,11 @@ impl Obstacle {
     pub(super) fn can_be_forced(&self) -> bool {
         matches!(
             self,
-            Self::Limits | Self::CompactedRanges(_) | Self::PendingVoter(_) | Self::Corrupt
+            Self::Limits
+                | Self::CompactedRanges(_)
+                | Self::PendingVoter(_)
+                | Self::Standby(_)
+                | Self::Corrupt
         )
     }
 }

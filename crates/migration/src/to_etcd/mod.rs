@@ -350,6 +350,7 @@ impl ToEtcd<'_> {
             state.has_alarm(AlarmType::Corrupt).then_some(Obstacle::Corrupt),
         ];
         let pending = pending.map(|member| Obstacle::PendingVoter(member.id));
+        let standbys = members.iter().filter(|it| it.is_standby).map(|it| Obstacle::Standby(it.id));
         let summary = Summary {
             owner: source.owner,
             revision: source.state.revision(),
@@ -357,7 +358,7 @@ impl ToEtcd<'_> {
             entries: tail.last.1 - source.hard_state.commit,
             learners: members.iter().filter(|member| member.is_learner).count(),
             is_out_of_space: state.has_alarm(AlarmType::Nospace),
-            obstacles: obstacles.into_iter().flatten().chain(pending).collect(),
+            obstacles: obstacles.into_iter().flatten().chain(pending).chain(standbys).collect(),
         };
         let leaves_members_behind = !source.numbering.is_original()
             && source.hard_state.commit > IMPORTS_BEGIN

@@ -2,6 +2,8 @@
 //! although the change was applied, and a healthy cluster rejects changes for a few seconds after a
 //! disruption.
 
+use super::MemberSpec;
+use rusd_client::pb::sites::{AddStandbyRequest, SetRoleRequest};
 use rusd_client::pb::{
     Member, MemberAddRequest, MemberAddResponse, MemberRemoveRequest, MemberRemoveResponse,
 };
@@ -32,6 +34,10 @@ const TRANSIENT_ERRORS: [&str; 8] = [
     "etcdserver: request timed out, possibly due to connection lost",
 ];
 
+/// The error for a promotion that is premature.
+pub(super) const NOT_READY: &str =
+    "etcdserver: can only promote a learner member which is in sync with leader";
+
 /// A member that was added.
 pub struct Added {
     pub id: u64,
@@ -58,15 +64,18 @@ pub async fn remove(client: &Client, id: u64) -> Outcome {
     .await
 }
 
-/// Adds a member with these peer URLs. `before` holds the IDs of the existing members.
-pub async fn add(
-    client: &Client,
-    peer_urls: &[String],
-    is_learner: bool,
-    before: &[u64],
-) -> Outcome<Added> {
+/// Adds a member. `before` holds the IDs of the existing members.
+pub(super) async fn add(client: &Client, wanted: &MemberSpec, before: &[u64]) -> Outcome<Added> {
+    let MemberSpec { ref peer_urls, is_learner, is_standby, .. } = *wanted;
     let send = async || {
-        let request = MemberAddRequest { peer_ur_ls: peer_urls.to_vec(), is_learner };
+        if is_standby {
+            let request = AddStandbyRequest { peer_urls: peer_urls.clone() };
+            return client
+                .call(method::ADD_STANDBY, request, Some(Instant::now() + REQUEST_TIMEOUT))
+                .await
+                .map_err(explain);
+        }
+        let request = MemberAddRequest { peer_ur_ls: peer_urls.clone(), is_learner };
         client
             .call::<_, MemberAddResponse>(
                 method::MEMBER_ADD,
@@ -81,6 +90,38 @@ pub async fn add(
         Some(Added { id: added.id, members: members.to_vec() })
     })
     .await
+}
+
+/// Makes a voter a standby, or a standby a voter once it has caught up.
+pub async fn set_role(client: &Client, id: u64, is_standby: bool) -> Outcome {
+    let send = async || {
+        let request = SetRoleRequest { id, is_standby };
+        client
+            .call(method::SET_ROLE, request, Some(Instant::now() + REQUEST_TIMEOUT))
+            .await
+            .map_err(explain)
+    };
+    retry_until_listed(&format!("change the role of {id:x}"), client, send, |members| {
+        members
+            .iter()
+            .any(|member| member.id == id && member.is_learner == is_standby)
+            .then_some(())
+    })
+    .await
+}
+
+/// Rewords etcd's errors for a standby.
+fn explain(error: RpcError) -> RpcError {
+    match error.code {
+        Code::Unimplemented => {
+            RpcError::new(error.code, "a member knows no standbys; upgrade all members first")
+        }
+        _ if error.text.contains("too many learner") => {
+            RpcError::new(error.code, "the cluster has three standbys already")
+        }
+        _ if error.is(NOT_READY) => RpcError::new(Code::Unavailable, "it has not caught up"),
+        _ => error,
+    }
 }
 
 /// Finds the new member with these URLs. An existing member does not count: it may be the very

@@ -1,5 +1,5 @@
 //! Membership changes in one command: `rusd add` and `rusd replace` remove, add, wait and promote.
-//! Both also work on etcd.
+//! Both also work on etcd. `promote.rs` and `switch.rs` move the votes to a second site.
 //!
 //! ```text
 //! status::Cluster -> preflight: is it safe? -> change: remove, add -> wait: catch up, promote
@@ -12,13 +12,16 @@
 
 mod change;
 mod preflight;
+mod promote;
+mod switch;
 mod wait;
 
+use crate::status::local::{LocalConnection, apply_by_default};
 use crate::status::{
     Cluster, ConnectionArgs, Inspector, Member, PROBE_TIMEOUT, connection_args, inspect_cluster,
 };
 use change::Added;
-use preflight::{MemberSpec, Preflight};
+use preflight::Preflight;
 use rusd_ctl::Invocation;
 use rusd_ctl::args::{Arg, Command, DEFAULT_COMMAND, Flag, FlagKind, text};
 use rusd_ctl::client::{Client, quiet_client};
@@ -49,6 +52,10 @@ static ADD: Command = Command {
     flags: &[
         Flag::new("peer-urls", FlagKind::Text, "", "Peer URLs of the new member"),
         Flag::bool("learner", "Keep it a non-voting learner"),
+        Flag::bool(
+            "standby",
+            "Make it a standby for a second site, which serves reads and never votes",
+        ),
         WAIT,
     ],
     ..DEFAULT_COMMAND
@@ -95,6 +102,22 @@ pub fn replace() -> NativeCommand {
     NativeCommand::new(&REPLACE, |call| Box::pin(run_replace(call)))
 }
 
+/// `rusd promote`. `find_local` is called if no endpoints are given.
+pub fn promote(find_local: fn() -> Option<LocalConnection>) -> NativeCommand {
+    NativeCommand::new(&promote::PROMOTE, move |mut call| {
+        apply_by_default(&mut call, find_local);
+        Box::pin(promote::run(call))
+    })
+}
+
+/// `rusd switch`. `find_local` is called if no endpoints are given.
+pub fn switch(find_local: fn() -> Option<LocalConnection>) -> NativeCommand {
+    NativeCommand::new(&switch::SWITCH, move |mut call| {
+        apply_by_default(&mut call, find_local);
+        Box::pin(switch::run(call))
+    })
+}
+
 /// How long peers may still count a stopped member as connected.
 const FAILURE_DETECTION_TIMEOUT: Duration = Duration::from_secs(15);
 /// Delay between two polls of the cluster.
@@ -110,13 +133,20 @@ async fn run_add(mut call: Invocation) -> Outcome {
             format!("missing peer URLs of {name}: --peer-urls=http://HOST:2380"),
         );
     }
-    let (urls, is_learner) = (peer_urls(&urls)?, call.flags.bool("learner"));
+    let is_standby = call.flags.bool("standby");
+    let (urls, is_learner) = (peer_urls(&urls)?, call.flags.bool("learner") || is_standby);
     let admin = ClusterAdmin::open(&mut call).await?;
     let cluster = admin.inspect().await?;
     let preflight = Preflight { cluster: &cluster, connection: &admin.connection };
-    let wanted = MemberSpec { id: 0, name, peer_urls: urls, is_learner };
+    let wanted = MemberSpec { id: 0, name, peer_urls: urls, is_learner, is_standby };
     let waits = call.flags.bool("wait");
     if let Some(existing) = preflight.check_add(&wanted).or_else(|why| fail(FAILED, why))? {
+        if existing.is_standby && !is_standby {
+            return fail(
+                FAILED,
+                format!("{} is a standby; `rusd switch` makes it a voter", wanted.name),
+            );
+        }
         stderr_escaped(format_args!(
             "{} has already been added as member {:x}.",
             wanted.name, existing.id
@@ -153,7 +183,13 @@ async fn run_replace(mut call: Invocation) -> Outcome {
         .or_else(|why| fail(FAILED, why))?;
     change::remove(&admin.client, former.id).await?;
     // The cluster is now a member short, so print how to finish if this command is interrupted.
-    let learner = if wanted.is_learner { " --learner" } else { "" };
+    let learner = if wanted.is_standby {
+        " --standby"
+    } else if wanted.is_learner {
+        " --learner"
+    } else {
+        ""
+    };
     let add_command = admin
         .connection
         .rusd(&format!(
@@ -190,9 +226,19 @@ async fn run_replace(mut call: Invocation) -> Outcome {
 }
 
 /// `rusd add --wait=false`, without its instructions for the operator.
-pub(crate) async fn add_quietly(mut call: Invocation, name: &str, urls: &str) -> Outcome {
-    let wanted =
-        MemberSpec { id: 0, name: name.into(), peer_urls: peer_urls(urls)?, is_learner: false };
+pub(crate) async fn add_quietly(
+    mut call: Invocation,
+    name: &str,
+    urls: &str,
+    is_standby: bool,
+) -> Outcome {
+    let wanted = MemberSpec {
+        id: 0,
+        name: name.into(),
+        peer_urls: peer_urls(urls)?,
+        is_learner: is_standby,
+        is_standby,
+    };
     let admin = ClusterAdmin::open(&mut call).await?;
     let cluster = admin.inspect().await?;
     let preflight = Preflight { cluster: &cluster, connection: &admin.connection };
@@ -231,6 +277,17 @@ fn single_arg(args: &[Arg], message: &str) -> Outcome<String> {
         }
         _ => fail(USAGE_ERROR, message),
     }
+}
+
+/// A member's identity and configuration, current or desired.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+struct MemberSpec {
+    id: u64,
+    name: String,
+    peer_urls: Vec<String>,
+    is_learner: bool,
+    /// A standby is a learner too.
+    is_standby: bool,
 }
 
 /// The connections used to inspect and reconfigure a cluster.
@@ -304,14 +361,15 @@ impl ClusterAdmin {
         let auto_promotes = Preflight { cluster, connection: &self.connection }.is_all_rusd();
         let before: Vec<u64> =
             cluster.members.iter().map(|member| member_spec(member).id).collect();
-        change::add(&self.client, &wanted.peer_urls, wanted.is_learner || !auto_promotes, &before)
-            .await
+        let is_learner = wanted.is_learner || !auto_promotes;
+        change::add(&self.client, &MemberSpec { is_learner, ..wanted.clone() }, &before).await
     }
 
     /// Prints what was done, and what the operator must do on the member's host.
     fn show(&self, wanted: &MemberSpec, added: &Added, done: &str, is_all_rusd: bool) {
         let MemberSpec { name, peer_urls, is_learner, .. } = wanted;
         let kind = match (is_learner, is_all_rusd) {
+            _ if wanted.is_standby => "as a standby",
             (true, _) => "as a learner",
             (false, true) => "as a voter once it has caught up",
             (false, false) => "as a learner until it has caught up",
@@ -336,6 +394,7 @@ impl ClusterAdmin {
             name: &wanted.name,
             id,
             is_learner: wanted.is_learner,
+            is_standby: wanted.is_standby,
         };
         if waits {
             return waiter.wait().await;
@@ -358,5 +417,6 @@ fn member_spec(member: &Member) -> MemberSpec {
         name: member.name.clone(),
         peer_urls: member.peer_urls.clone(),
         is_learner: !member.is_voter,
+        is_standby: member.is_standby,
     }
 }

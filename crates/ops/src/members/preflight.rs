@@ -6,21 +6,12 @@
 //! the remedy.
 
 use super::change::{are_same, overlap};
-use super::member_spec;
+use super::{MemberSpec, member_spec};
 use crate::status::{Cluster, ConnectionArgs, Member, Role};
 use rusd_gocompat::shell_quote;
 
-/// A member's identity and configuration, current or desired.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct MemberSpec {
-    pub id: u64,
-    pub name: String,
-    pub peer_urls: Vec<String>,
-    pub is_learner: bool,
-}
-
 /// The input of the checks.
-pub struct Preflight<'a> {
+pub(super) struct Preflight<'a> {
     pub cluster: &'a Cluster,
     /// Connection flags for suggested commands.
     pub connection: &'a ConnectionArgs,
@@ -81,6 +72,9 @@ impl Preflight<'_> {
                     .unwrap_or_default()
             ));
         }
+        if member.is_standby {
+            return Ok(member_spec(member));
+        }
         self.check_others_up(member, down)?;
         let voters = self.voters().count() - usize::from(member.is_voter);
         self.check_quorum_after_add(voters, &member.name)?;
@@ -96,6 +90,9 @@ impl Preflight<'_> {
                 && (member.role == Role::Unstarted || member.name == wanted.name)
         };
         if let Some(existing) = self.cluster.members.iter().find(is_same) {
+            if wanted.is_standby && !existing.is_standby {
+                return Err(format!("{} is a member already, and no standby", existing.name));
+            }
             return Ok(Some(member_spec(existing)));
         }
         if let Some(existing) =
@@ -111,6 +108,9 @@ impl Preflight<'_> {
             ));
         }
         self.check_urls_unused(&wanted.peer_urls, None)?;
+        if wanted.is_standby {
+            return Ok(None);
+        }
         self.check_quorum_after_add(self.voters().count(), &wanted.name)?;
         self.check_learner_slot(None)?;
         Ok(None)
@@ -169,7 +169,7 @@ impl Preflight<'_> {
                 > self.voters().count() / 2
     }
 
-    fn check_quorum(&self) -> Result<(), String> {
+    pub fn check_quorum(&self) -> Result<(), String> {
         let status = self.connection.rusd("status").command;
         // The change could reach either cluster.
         if let Some(foreign) = self.cluster.foreign.first() {
@@ -204,11 +204,9 @@ impl Preflight<'_> {
 
     /// Members are replaced one at a time. Others that are down may only need a restart.
     fn check_others_up(&self, dead: &Member, down: &[String]) -> Result<(), String> {
-        let others = self
-            .cluster
-            .members
-            .iter()
-            .filter(|member| member.role == Role::Down && member.id != dead.id);
+        let others = self.cluster.members.iter().filter(|member| {
+            member.role == Role::Down && member.id != dead.id && !member.is_standby
+        });
         let others: Vec<&str> = others
             .map(|member| &member.name[..])
             .filter(|name| !down.iter().any(|known| known == name))
@@ -254,7 +252,7 @@ impl Preflight<'_> {
 
     /// etcd allows one learner at a time, and a new member starts as one there.
     fn check_learner_slot(&self, leaving: Option<&Member>) -> Result<(), String> {
-        let mut learners = self.cluster.members.iter().filter(|member| !member.is_voter);
+        let mut learners = self.cluster.members.iter().filter(|it| !it.is_voter && !it.is_standby);
         let other = learners.find(|member| leaving.is_none_or(|leaving| leaving.id != member.id));
         match other.filter(|_| !self.is_all_rusd()) {
             None => Ok(()),

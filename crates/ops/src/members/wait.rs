@@ -1,7 +1,8 @@
 //! Waits for a new member to start and catch up, promotes it if necessary, and reports progress.
 
 use super::POLL_INTERVAL;
-use crate::status::Inspector;
+use super::change::NOT_READY;
+use crate::status::{Inspector, Listing};
 use rusd_client::pb::{Member, MemberPromoteRequest, MemberPromoteResponse};
 use rusd_ctl::client::{Client, http_get, method};
 use rusd_ctl::exit::{FAILED, Outcome, fail};
@@ -17,9 +18,7 @@ use tokio::time::{Instant, sleep, sleep_until, timeout};
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
 /// How often progress is printed. With `POLL_INTERVAL` added, this stays below five seconds.
 const REPORT_INTERVAL: Duration = Duration::from_secs(3);
-/// Errors for a promotion that is premature, or repeated.
-const NOT_READY: &str =
-    "etcdserver: can only promote a learner member which is in sync with leader";
+/// The error for a promotion that is repeated.
 const ALREADY_VOTER: &str = "etcdserver: can only promote a learner member";
 
 /// Waits for one member.
@@ -30,6 +29,7 @@ pub struct CatchUpWaiter<'a> {
     pub id: u64,
     /// Whether it should remain a learner.
     pub is_learner: bool,
+    pub is_standby: bool,
 }
 
 /// The Raft status in `/debug/vars`.
@@ -80,7 +80,9 @@ impl CatchUpWaiter<'_> {
             }
             sleep(POLL_INTERVAL).await;
         }
-        let end = if self.is_learner {
+        let end = if self.is_standby {
+            "has caught up and is a standby"
+        } else if self.is_learner {
             "has caught up and is a learner"
         } else {
             "has caught up and is a voter"
@@ -143,9 +145,7 @@ impl CatchUpWaiter<'_> {
     }
 
     async fn members(&self) -> Result<Vec<Member>, String> {
-        let response = self
-            .client
-            .members(true, Some(Instant::now() + REQUEST_TIMEOUT))
+        let response = Listing::of(self.client, true, Some(Instant::now() + REQUEST_TIMEOUT))
             .await
             .map_err(|failure| failure.to_string())?;
         Ok(response.members)

@@ -3,6 +3,7 @@
 
 use super::foreign;
 use super::inspector::{Inspector, ProbeResult, Unreachable};
+use super::listing::Listing;
 use super::member::{self, Recheck};
 use futures::future::{self, join_all};
 use futures::stream::{FuturesUnordered, StreamExt};
@@ -30,20 +31,25 @@ const AUTH_ERRORS: [&str; 4] = [
 pub async fn inspect_cluster(inspector: &Inspector) -> Outcome<Cluster> {
     let listed = list(inspector).await?;
     let is_listed = listed.is_some();
-    let cluster_id = listed.as_ref().and_then(|list| Some(list.header?.cluster_id));
     // Without a member list, treat each endpoint as an unnamed member.
-    let mut members = listed.map(|list| list.members).unwrap_or_else(|| {
+    let mut listing = listed.unwrap_or_else(|| {
         let unnamed = |endpoint: &String| pb::Member {
             client_ur_ls: vec![endpoint.clone()],
             ..pb::Member::default()
         };
-        inspector.endpoints().iter().map(unnamed).collect()
+        Listing {
+            members: inspector.endpoints().iter().map(unnamed).collect(),
+            ..Listing::default()
+        }
     });
-    let (mut cluster, agreed) = probe(inspector, cluster_id, &members).await;
+    let (mut cluster, agreed) = probe(inspector, listing.cluster_id, &listing.members).await;
     // The first endpoint to respond may have had a stale member list.
-    if let Some(agreed) = agreed.filter(|agreed| is_listed && *agreed != members) {
-        members = agreed;
-        (cluster, _) = probe(inspector, cluster_id, &members).await;
+    if let Some(agreed) = agreed.filter(|agreed| is_listed && *agreed != listing) {
+        listing = agreed;
+        (cluster, _) = probe(inspector, listing.cluster_id, &listing.members).await;
+    }
+    for member in &mut cluster.members {
+        member.is_standby |= listing.standbys.iter().any(|id| format!("{id:x}") == member.id);
     }
     cluster.is_listed = is_listed;
     // Members that cannot serve the list, such as learners, may still know a leader.
@@ -56,7 +62,7 @@ async fn probe(
     inspector: &Inspector,
     cluster_id: Option<u64>,
     members: &[pb::Member],
-) -> (Cluster, Option<Vec<pb::Member>>) {
+) -> (Cluster, Option<Listing>) {
     let urls: Vec<String> = members.iter().flat_map(|member| member.client_ur_ls.clone()).collect();
     let inspected = join_all(members.iter().map(|member| inspector.inspect(&member.client_ur_ls)));
     let (inspected, mut others) = futures::join!(inspected, inspector.inspect_others(&urls));
@@ -93,7 +99,7 @@ async fn probe(
     );
     cluster.has_quorum = agreed.is_some();
     let probes: Vec<&ProbeResult> = seen.iter().flatten().chain(&others).collect();
-    cluster.foreign = foreign::find(&probes, cluster_id, agreed.as_deref());
+    cluster.foreign = foreign::find(&probes, cluster_id, agreed.as_ref().map(|it| &it.members[..]));
     cluster.members = members
         .iter()
         .zip(&seen)
@@ -135,12 +141,12 @@ fn recognize_canaries(cluster: &mut Cluster) {
 }
 
 /// Requests the (serializable) member list from all endpoints. The first response wins.
-async fn list(inspector: &Inspector) -> Outcome<Option<pb::MemberListResponse>> {
+async fn list(inspector: &Inspector) -> Outcome<Option<Listing>> {
     let limit = inspector.request_timeout();
     let requests = inspector.endpoints().iter().map(|endpoint| async move {
         let request = async {
             let client = inspector.client(endpoint).await?;
-            client.members(false, Some(Instant::now() + limit)).await
+            Listing::of(&client, false, Some(Instant::now() + limit)).await
         };
         timeout(limit, request).await
     });
@@ -170,14 +176,14 @@ async fn linearizable_members(
     seen: &[Result<ProbeResult, Unreachable>],
     cluster_id: Option<u64>,
     until: Instant,
-) -> Option<Vec<pb::Member>> {
+) -> Option<Listing> {
     let with_leader = seen
         .iter()
         .flatten()
         .filter(|seen| cluster_id.is_none() || seen.cluster_id() == cluster_id)
         .filter(|seen| seen.status.as_ref().is_ok_and(|status| status.leader != 0));
     let requests = with_leader.filter_map(|seen| seen.client.as_ref()).map(|client| async move {
-        Some(timeout_at(until, client.members(true, Some(until))).await.ok()?.ok()?.members)
+        timeout_at(until, Listing::of(client, true, Some(until))).await.ok()?.ok()
     });
     let responses: FuturesUnordered<_> = requests.collect();
     Box::pin(responses.filter_map(future::ready)).next().await

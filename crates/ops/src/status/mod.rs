@@ -17,6 +17,7 @@ mod copies;
 mod foreign;
 mod inspector;
 mod limits;
+mod listing;
 pub(crate) mod local;
 mod member;
 mod peers;
@@ -26,6 +27,7 @@ mod tests;
 
 pub(crate) use cluster::inspect_cluster;
 pub(crate) use inspector::Inspector;
+pub use listing::Listing;
 pub use local::{LocalBackup, LocalConnection};
 use rusd_ctl::Invocation;
 use rusd_ctl::args::{Command, CommandPath, DEFAULT_COMMAND, text};
@@ -219,6 +221,7 @@ Exits with 0 if the cluster is healthy, and 1 if something needs attention.
     unreachable_peers[] IDs of the members that do not respond to its pings
     unreachable_peer_ports[] IDs of those that do, but that it cannot dial
     is_overloaded, are_writes_stalled
+    is_standby, standby_lag_secs
     last_scrub, is_scrub_failing, history_age_secs
     damage            null, repairing, verifying, blocked, only_copy, unrepaired,
                       diverged
@@ -251,5 +254,5 @@ store_loose, clusters_differ, backup, continuous_backup,
 continuous_backup_unverified, continuous_backup_retention,
 continuous_backup_unset, canary_stopped, canary_promoted, canary_unverified,
 etcd_diverged, history_conflict, link_down, member_unready, overloaded,
-waits_for_all_voters, diverged, peer_port_unreachable.
+waits_for_all_voters, diverged, peer_port_unreachable, standby_lags.
 ";

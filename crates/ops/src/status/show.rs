@@ -162,8 +162,10 @@ fn cells(member: &Member, now_secs: i64) -> [String; 8] {
         .iter()
         .filter(|alarm| alarm.member_id == member.id || alarm.member_id.is_empty());
     let alarms: Vec<String> = own.map(|alarm| escape_unprintable(&alarm.name)).collect();
+    let lag = member.standby_lag_secs.map(|secs| format!("{secs:.1}s"));
     let role = match member.role {
         Role::Unstarted => "new",
+        Role::Learner if member.is_standby => "standby",
         Role::Learner if member.is_canary => "canary",
         role => role.name(),
     };
@@ -171,7 +173,7 @@ fn cells(member: &Member, now_secs: i64) -> [String; 8] {
         escape_unprintable(&member.name),
         role.to_owned(),
         or_unknown(member.own_version().map(escape_unprintable)),
-        or_unknown(member.behind_entries.map(|behind| behind.to_string())),
+        or_unknown(lag.or(member.behind_entries.map(|behind| behind.to_string()))),
         or_unknown(member.db_size_bytes.map(|size| iec_bytes(size) + &share)),
         or_unknown(member.disk_free_bytes.map(iec_bytes)),
         or_unknown(certificate),

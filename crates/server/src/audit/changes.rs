@@ -71,7 +71,9 @@ pub(super) fn describe(command: &Command) -> Option<(&'static str, String)> {
                 Change::Add(new) => format!("add {:x} at {}", new.id, new.peer_urls.join(",")),
                 Change::Update(it) => format!("move {:x} to {}", it.id, it.peer_urls.join(",")),
                 Change::Remove(id) => format!("remove {id:x}"),
-                Change::Promote(id) => format!("promote {id:x}"),
+                Change::Demote(id) => format!("make {id:x} a standby"),
+                Change::KeepSite(site) => format!("keep only the site of {:x}", site.voter),
+                Change::Promote(id) | Change::Activate(id) => format!("promote {id:x}"),
                 Change::KeepOnly(id) => format!("keep only {id:x}"),
             };
             ("changed the member list", subject)

@@ -120,7 +120,9 @@ fn versions(server: &Server, liveness: &Liveness) -> Vec<Option<MajorMinor>> {
             liveness.seen(id).map(|seen| seen.etcd_version)
         }
     };
-    server.state.members().into_iter().map(|member| of(member.id)).collect()
+    let counted =
+        server.state.members().into_iter().filter(|it| !it.is_standby || of(it.id).is_some());
+    counted.map(|member| of(member.id)).collect()
 }
 
 /// Returns the version to set; `None` if the current one stays.

@@ -16,6 +16,9 @@
 //! hash has a majority, the alarm names no member (id 0), and is raised only after members without
 //! a comparable hash have had time to respond. A mismatch must be seen twice.
 //!
+//! Standbys count for no majority, and get no alarm. Once the others agree, each standby is
+//! compared with the leader, and told to leave service if it differs.
+//!
 //! The alarm blocks writes but not reads, because clients can raise it too. A member named by the
 //! alarm compares itself with its peers, and rejects reads only if it really has diverged
 //! ([`LocalCorruption`]).
@@ -112,22 +115,53 @@ async fn peer_hashes(
     let me = server.identity.member_id;
     // A member that has never started has no history.
     let started = server.state.members().into_iter().filter(|member| member.data_dir_id != 0);
-    let requests = started.filter(|member| member.id != me).map(|member| async move {
-        let hash = request_hash(server.consensus.links(), member.id, hash_request, timeout).await;
-        // A stopped learner must not take the majority from the voters.
-        (hash.is_some() || !member.is_learner).then_some((member.id, hash))
-    });
+    let requests =
+        started.filter(|member| member.id != me && !member.is_standby).map(|member| async move {
+            let hash =
+                request_hash(server.consensus.links(), member.id, hash_request, timeout).await;
+            // A stopped learner must not take the majority from the voters.
+            (hash.is_some() || !member.is_learner).then_some((member.id, hash))
+        });
     join_all(requests).await.into_iter().flatten().collect()
 }
 
-/// Requests and compares all members' hashes; `None` if there is no local hash.
-async fn compare_members(server: &Server, hash_request: pb::HashQuestion) -> Option<Comparison> {
-    let reading = Duration::from_secs(server.state.held_bytes() / MIN_PACED_BYTES_PER_SEC);
+fn periodic_timeout(server: &Server) -> Duration {
+    RPC_TIMEOUT + Duration::from_secs(server.state.held_bytes() / MIN_PACED_BYTES_PER_SEC)
+}
+
+/// Requests and compares all members' hashes. Also returns the local one, without which it fails.
+async fn compare_members(
+    server: &Server,
+    hash_request: pb::HashQuestion,
+) -> Option<(Comparison, KvHash)> {
     let (own, others) = tokio::join!(
         local_hash(&server.state, hash_request),
-        peer_hashes(server, hash_request, RPC_TIMEOUT + reading)
+        peer_hashes(server, hash_request, periodic_timeout(server))
     );
-    Some(compare(server.identity.member_id, own?, &others))
+    Some((compare(server.identity.member_id, own?, &others), own?))
+}
+
+/// A hash on which a majority agrees, and what it covers.
+type Agreed = Option<(pb::HashQuestion, KvHash)>;
+
+async fn check_standbys(server: &Server, agreed: Agreed) {
+    let Some((question, own)) = agreed else { return };
+    let timeout = periodic_timeout(server);
+    let standbys = server.state.members().into_iter().filter(|it| it.is_standby);
+    let reachable =
+        standbys.map(|it| it.id).filter(|id| server.members.presence().seen(*id).is_some());
+    join_all(reachable.map(|id| async move {
+        let (member, revision) = (format!("{id:x}"), question.revision);
+        match request_hash(server.consensus.links(), id, question, timeout).await {
+            Some(hash) if hash == own => server.standby.hash_matches.inc(),
+            Some(hash) if hash.1 == own.1 => {
+                tracing::error!(member, revision, "the hash of a standby differs from the voters'");
+                repair::request_comparison(server, id).await;
+            }
+            _ => {}
+        }
+    }))
+    .await;
 }
 
 /// Schedule of a periodic check.
@@ -156,7 +190,7 @@ pub async fn watch(server: &Server) {
     loop {
         server.consensus.wait_until_leader().await;
         if compactions.is_due() {
-            check(server, CheckKind::Compaction).await;
+            check_standbys(server, check(server, CheckKind::Compaction).await).await;
             if server.config.compact_hash_check {
                 tracing::info!(
                     revision = server.state.store().newest_compaction_hash(),
@@ -167,11 +201,12 @@ pub async fn watch(server: &Server) {
         }
         if full.is_due() {
             let began = Instant::now();
-            check(server, CheckKind::Full { paced: by_flag.is_zero() }).await;
+            let agreed = check(server, CheckKind::Full { paced: by_flag.is_zero() }).await;
             if by_flag.is_zero() {
                 full.every = MIN_DEFAULT_INTERVAL.max(began.elapsed() * DEFAULT_INTERVAL_FACTOR);
             }
             full.done();
+            check_standbys(server, agreed).await;
         }
         rusd_network::tick::next().await;
     }
@@ -202,20 +237,21 @@ impl CheckKind {
 /// Runs one check, and a second to confirm a mismatch. Members apply a compaction at different
 /// times, so while a missing response may decide the result, the check is retried for up to
 /// [`CATCH_UP_TIMEOUT`]. After a mismatch, the hashes count as equal only if all members agree.
-async fn check(server: &Server, kind: CheckKind) {
+async fn check(server: &Server, kind: CheckKind) -> Agreed {
     let deadline = Instant::now() + CATCH_UP_TIMEOUT;
-    let Some(mut hash_request) = kind.hash_request(&server.state) else { return };
+    let mut hash_request = kind.hash_request(&server.state)?;
     let (mut before, mut differed) = (None, false);
     loop {
         if repair::is_damaged(server) {
-            return;
+            return None;
         }
-        let Some(comparison) = compare_members(server, hash_request).await else { return };
+        let (comparison, own) = compare_members(server, hash_request).await?;
         let revision = hash_request.revision;
         let waits = match comparison {
             Comparison::Equal { members, waiting } if !differed || !waiting => {
                 tracing::debug!(?kind, members, revision, "corruption check passed: hashes match");
-                return;
+                return (members > server.consensus.voters().len() / 2)
+                    .then_some((hash_request, own));
             }
             Comparison::Equal { waiting, .. } | Comparison::Undecided { waiting } => {
                 waiting && Instant::now() < deadline
@@ -241,8 +277,7 @@ async fn check(server: &Server, kind: CheckKind) {
         // A compaction's hash stays available until ten newer ones exist, so only a full check
         // needs a newer revision.
         if let CheckKind::Full { .. } = kind {
-            let Some(newer) = kind.hash_request(&server.state) else { return };
-            hash_request = newer;
+            hash_request = kind.hash_request(&server.state)?;
         }
     }
     match before {
@@ -258,6 +293,7 @@ async fn check(server: &Server, kind: CheckKind) {
             tracing::warn!(?kind, "hash mismatch not confirmed: some members did not respond")
         }
     }
+    None
 }
 
 async fn raise(server: &Server, id: u64) {
@@ -315,7 +351,7 @@ async fn differs(server: &Server, is_wanted: &impl Fn() -> bool) -> bool {
         else {
             return false;
         };
-        let comparison = compare_members(server, hash_request).await;
+        let comparison = compare_members(server, hash_request).await.map(|(result, _)| result);
         match &comparison {
             Some(
                 Comparison::Equal { waiting: false, .. } | Comparison::Undecided { waiting: false },

@@ -202,7 +202,7 @@ impl Consensus {
     }
 
     /// Whether this member and the peers that it `counts` are a majority of the voters.
-    pub(super) fn is_quorum(&self, counts: impl Fn(&PeerMetrics) -> bool) -> bool {
+    pub(crate) fn is_quorum(&self, counts: impl Fn(&PeerMetrics) -> bool) -> bool {
         let (mut voters, mut counted) = (0, 0);
         for id in self.raft.voter_ids() {
             voters += 1;

@@ -9,6 +9,7 @@ use crate::consensus::membership::Progress;
 use crate::leases::Leases;
 use rusd_network::Liveness;
 use rusd_storage::apply::State;
+use std::cmp::Reverse;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
@@ -153,8 +154,8 @@ impl LeaderTransfer {
         }
     }
 
-    /// Returns the other voters that are ready, best first: by disk health, then replication lag,
-    /// then connection age.
+    /// Returns the other voters that are ready, best first: by disk health, then priority, then
+    /// replication lag, then connection age.
     pub fn successors(&self) -> Vec<u64> {
         let me = self.consensus.member_id();
         let Some(progress) = self.consensus.progress() else { return Vec::new() };
@@ -163,7 +164,13 @@ impl LeaderTransfer {
         let mut ready: Vec<_> = voters
             .filter_map(|record| {
                 let (seen, behind) = (self.liveness.seen(record.id)?, lag(&progress, record.id)?);
-                Some((seen.disk_is_slow || seen.disk_hangs, behind, seen.since, record.id))
+                Some((
+                    seen.disk_is_slow || seen.disk_hangs,
+                    Reverse(seen.leader_priority),
+                    behind,
+                    seen.since,
+                    record.id,
+                ))
             })
             .collect();
         ready.sort_unstable();

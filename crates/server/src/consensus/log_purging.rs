@@ -8,6 +8,9 @@
 //!
 //! Log is also retained for a few minutes for a member that has become unreachable, since it is
 //! probably restarting.
+//!
+//! A standby must never cost the voters their space. So when that gets short, it is *deferred*: no
+//! log is retained for it, and its snapshot transfer ends, which lets compactions go on.
 
 use crate::Server;
 use crate::consensus::Consensus;
@@ -73,6 +76,8 @@ pub struct LogPurger {
     catchup: u64,
     /// Whether log is retained for unreachable members.
     retains_for_absent: bool,
+    /// The backend quota.
+    quota_bytes: u64,
 }
 
 impl LogPurger {
@@ -84,6 +89,7 @@ impl LogPurger {
             liveness: server.members.presence().clone(),
             engine: server.engine.clone(),
             count: server.config.snapshot_count,
+            quota_bytes: server.config.quota_bytes.unwrap_or(u64::MAX),
             catchup: server.config.snapshot_catchup_entries,
             retains_for_absent: server.config.retains_log_for_absent,
         }
@@ -96,6 +102,7 @@ impl LogPurger {
         let mut last = self.consensus.applied_index();
         let mut bytes = self.engine.log_bytes();
         while self.consensus.stopping().run_until_cancelled(tick::next()).await.is_some() {
+            self.defer_standbys();
             let applied = self.consensus.applied_index();
             // The leader may have sent a snapshot.
             last = last.max(self.consensus.snapshot_index());
@@ -135,6 +142,27 @@ impl LogPurger {
         }
     }
 
+    fn defer_standbys(&self) {
+        let is_short = || {
+            let is_full = self.engine.is_tight() || self.state.held_bytes() > self.quota_bytes;
+            (is_full && self.state.store().is_compacting()) || !self.is_log_cheap()
+        };
+        let mut ids = Vec::new();
+        if !self.state.all_members(|member| !member.is_standby) && is_short() {
+            ids.extend(self.state.members().iter().filter(|it| it.is_standby).map(|it| it.id));
+        }
+        let deferred = &self.consensus.links().deferred_standbys;
+        if *deferred.borrow() != ids {
+            deferred.send_replace(ids);
+        }
+    }
+
+    /// Whether there is room for the log, and replaying it is cheaper than a snapshot.
+    fn is_log_cheap(&self) -> bool {
+        self.engine.log_bytes() < MIN_ABSENCE_BYTES.max(self.engine.state_bytes())
+            && self.may_keep_log()
+    }
+
     /// Whether disk space lasts until a snapshot transfer finishes. The transfer is useless without
     /// the log that follows it.
     fn can_wait(&self) -> bool {
@@ -150,8 +178,7 @@ impl LogPurger {
     fn awaits_absent_member(&self) -> bool {
         self.retains_for_absent
             && is_any_member_absent(&self.state, &self.liveness)
-            && self.engine.log_bytes() < self.engine.state_bytes().max(MIN_ABSENCE_BYTES)
-            && self.may_keep_log()
+            && self.is_log_cheap()
     }
 
     /// Whether the log exceeds its retention size and part of it can be purged.
@@ -201,7 +228,7 @@ impl Consensus {
             .into_iter()
             .filter(|member| member.id != self.member_id() && liveness.seen(member.id).is_some());
         others
-            .into_iter()
+            .filter(|member| !self.links().deferred_standbys.borrow().contains(&member.id))
             .any(|member| progress.matched.get(&member.id).copied().unwrap_or(0) < index)
     }
 }

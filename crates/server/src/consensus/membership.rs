@@ -5,14 +5,17 @@
 //! preconditions: the membership it was derived from is still in effect, and this member is still
 //! the leader of the term in which the change was validated.
 
+use crate::Error;
 use crate::consensus::Consensus;
+use openraft::entry::RaftEntry;
 use openraft::errors::{ChangeMembershipError, ClientWriteError, RaftError};
-use openraft::raft::{ChangeMembershipRequest, ClientWriteResponse};
+use openraft::raft::{AppendEntriesRequest, ChangeMembershipRequest, ClientWriteResponse};
 use openraft::{ChangeMembers, Precondition};
 use rusd_network::Liveness;
 use rusd_storage::command::EncodedProposal;
 use rusd_storage::raft::types::{
-    Command, CommittedLeaderId, Membership, Node, Payload, TypeConfig, log_id, position,
+    Command, CommittedLeaderId, Entry, Membership, Node, Payload, TypeConfig, Vote, log_id,
+    position,
 };
 use rusd_storage::types::LogPosition;
 use std::collections::{BTreeMap, BTreeSet};
@@ -142,6 +145,29 @@ impl Consensus {
             }
         };
         result.map(|ClientWriteResponse { log_id, .. }| position(&log_id)).map_err(failure)
+    }
+
+    /// Commits the log up to `previous` and appends entries, as a leader of `term` with the ID 0
+    /// would. It is for a standby that has left its voters. Returns the last position.
+    pub(crate) async fn append_without_leader(
+        &self,
+        term: u64,
+        previous: Option<LogPosition>,
+        payloads: Vec<Payload>,
+    ) -> Result<Option<LogPosition>, Error> {
+        let vote = Vote::new_committed(term, 0);
+        let indexes = previous.map_or(0, |it| it.index + 1)..;
+        let entry = |(index, payload)| Entry::new(log_id(LogPosition { term, index }), payload);
+        let entries: Vec<Entry> = indexes.zip(payloads).map(entry).collect();
+        let previous = previous.map(log_id);
+        let last = entries.last().map(|entry| entry.log_id).or(previous);
+        // No quorum holds new entries, so they must be durable before they are applied. The
+        // election that follows commits them.
+        let request =
+            AppendEntriesRequest { vote, prev_log_id: previous, entries, leader_commit: previous };
+        let response = self.raft().append_entries(request).await;
+        response.map_err(|_| Error::Stopped)?.map_err(|_| Error::LeaderChanged)?;
+        Ok(last.as_ref().map(position))
     }
 
     /// Returns the replication progress; `None` unless this member is the leader.

@@ -89,6 +89,7 @@ pub struct Consensus {
     elected: LastSeen,
     pre_vote: bool,
     pub(crate) is_canary: bool,
+    is_standby: AtomicBool,
     stop: CancellationToken,
 }
 
@@ -137,6 +138,15 @@ impl Consensus {
     /// Whether this member is a learner.
     pub fn is_learner(&self) -> bool {
         self.learner_status.is_learner()
+    }
+
+    /// Whether this member is a standby, which is a kind of learner.
+    pub fn is_standby(&self) -> bool {
+        self.is_standby.load(Ordering::Acquire)
+    }
+
+    pub(crate) fn set_standby(&self, is_standby: bool) {
+        self.is_standby.store(is_standby, Ordering::Release);
     }
 
     /// The index of the last entry in the local log, committed or not.

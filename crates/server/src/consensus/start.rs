@@ -130,6 +130,7 @@ impl Consensus {
             elected: LastSeen::default(),
             pre_vote: config.pre_vote,
             is_canary: config.canary,
+            is_standby: AtomicBool::new(false),
             stop: CancellationToken::new(),
         });
         consensus.leader_cache.update(&first);

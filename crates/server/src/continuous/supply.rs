@@ -59,7 +59,11 @@ impl Wait {
                 && report.held_index <= tip.position.index
                 && report.held_revision <= tip.revision
         });
-        let is_any_absent = reports.len() + 1 < server.state.members().len();
+        let is_any_absent = !server.state.all_members(|member| {
+            member.is_standby
+                || member.id == server.identity.member_id
+                || reports.iter().any(|report| report.member_id == member.id)
+        });
         if is_held && self.listings < LISTINGS_MAX
             || is_any_absent && self.began.elapsed() < ABSENCE_TIMEOUT
         {

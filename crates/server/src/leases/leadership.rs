@@ -110,6 +110,7 @@ impl Leadership for RaftLeadership {
                 .state
                 .members()
                 .iter()
+                .filter(|member| !member.is_standby)
                 .all(|member| member.protocol_version.min(now(member)) >= LEASE_GRANTS_SINCE)
         })
     }

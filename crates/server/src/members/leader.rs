@@ -84,7 +84,7 @@ impl Members {
         proposal: EncodedProposal,
         is_retry: bool,
     ) -> Result<Vec<MemberRecord>, ChangeFailure> {
-        if let Some(Change::Remove(id)) = &change.change
+        if let Some(Change::Remove(id) | Change::Demote(id)) = &change.change
             && *id == self.me
         {
             return self.transfer_before_removal(change, is_retry).await;
@@ -92,7 +92,8 @@ impl Members {
         let _one_at_a_time = self.changing.lock().await;
         loop {
             let (term, effective) = self.settled_membership().await?;
-            if is_retry && self.is_in_effect(change) {
+            let sets_role = matches!(change.change, Some(Change::Demote(_) | Change::Activate(_)));
+            if (is_retry || sets_role) && self.is_in_effect(change) {
                 return Ok(self.state.members());
             }
             if self.promote_before(change).await? {
@@ -123,7 +124,9 @@ impl Members {
 
     /// Promotes a pending voter if a removal requires it. Returns whether it did.
     async fn promote_before(&self, change: &ChangeMember) -> Result<bool, ChangeFailure> {
-        let Some(Change::Remove(id)) = &change.change else { return Ok(false) };
+        let Some(Change::Remove(id) | Change::Demote(id)) = &change.change else {
+            return Ok(false);
+        };
         if self.strict {
             self.evaluate(&|id| self.connected_for(id).is_some(), |view| {
                 view.may_remove(*id, self.me)
@@ -187,11 +190,12 @@ impl Members {
         match &change.change {
             Some(Change::Add(added)) => record(added.id).is_some(),
             Some(Change::Remove(id)) => self.state.is_removed(*id),
-            Some(Change::Promote(id)) => record(*id).is_some_and(is_voter),
+            Some(Change::Promote(id) | Change::Activate(id)) => record(*id).is_some_and(is_voter),
+            Some(Change::Demote(id)) => self.state.is_standby(*id),
             Some(Change::Update(update)) => {
                 record(update.id).is_some_and(|record| record.peer_urls == update.peer_urls)
             }
-            Some(Change::KeepOnly(_)) | None => true,
+            Some(Change::KeepOnly(_) | Change::KeepSite(_)) | None => true,
         }
     }
 
@@ -200,30 +204,38 @@ impl Members {
     async fn check(&self, change: &ChangeMember, members: &[MemberRecord]) -> Result<(), Error> {
         let linked = |id| self.connected_for(id).is_some();
         match &change.change {
+            Some(Change::Add(record)) if record.is_standby => {
+                Ok(self.state.validate_member_change(change)?)
+            }
             Some(Change::Add(record)) => {
                 let learner = !record.pending_voter;
                 if self.strict {
                     self.evaluate(&linked, |view| view.may_add(learner))?;
                 }
                 self.state.validate_member_change(change)?;
-                let learners = members.iter().filter(|record| !is_voter(record)).count();
+                let learners = members.iter().filter(|it| !is_voter(it) && !it.is_standby).count();
                 if learner && learners >= self.learners_max {
                     return Err(Rejection::TooManyLearners.into());
                 }
                 Ok(())
             }
-            Some(Change::Remove(id)) => {
-                if self.strict {
+            Some(Change::Remove(id) | Change::Demote(id)) => {
+                // No client of etcd relies on a demotion that loses the quorum.
+                if self.strict || matches!(change.change, Some(Change::Demote(_))) {
                     self.evaluate(&linked, |view| view.may_remove(*id, self.me))?;
                 }
                 self.state.validate_member_change(change)?;
                 let left = members.iter().any(|record| !record.is_learner && record.id != *id);
                 if left { Ok(()) } else { Err(Error::NotEnoughStarted) }
             }
-            Some(Change::Promote(id)) => self.check_promotion(*id, members, change).await,
+            Some(Change::Promote(id) | Change::Activate(id)) => {
+                self.check_promotion(*id, members, change).await
+            }
             Some(Change::Update(_)) => Ok(self.state.validate_member_change(change)?),
             // Never proposed: a surviving member writes it to its own log (`--force-new-cluster`).
-            Some(Change::KeepOnly(_)) | None => Err(Rejection::MemberNotFound.into()),
+            Some(Change::KeepOnly(_) | Change::KeepSite(_)) | None => {
+                Err(Rejection::MemberNotFound.into())
+            }
         }
     }
 
@@ -262,8 +274,8 @@ impl Members {
         Ok(self.state.validate_member_change(change)?)
     }
 
-    /// Transfers leadership before this member is removed, to avoid an availability gap. The caller
-    /// retries on the next leader, which performs the removal.
+    /// Transfers leadership before this member loses its vote, to avoid an availability gap. The
+    /// caller retries on the next leader, which makes the change.
     async fn transfer_before_removal(
         &self,
         change: &ChangeMember,
@@ -322,13 +334,18 @@ fn next(
             effective.voters.remove(id);
             effective.peer_urls.remove(id);
         }
-        Some(Change::Promote(id)) => {
+        Some(Change::Demote(id)) => {
+            effective.voters.remove(id);
+        }
+        Some(Change::Promote(id) | Change::Activate(id)) => {
             effective.voters.insert(*id);
         }
         Some(Change::Update(record)) => {
             return Ok(MembershipChange::Moved(record.id, record.peer_urls.clone()));
         }
-        Some(Change::KeepOnly(_)) | None => return Err(Rejection::MemberNotFound.into()),
+        Some(Change::KeepOnly(_) | Change::KeepSite(_)) | None => {
+            return Err(Rejection::MemberNotFound.into());
+        }
     }
     Ok(MembershipChange::Members(effective))
 }
@@ -339,9 +356,12 @@ fn describe(change: &ChangeMember) -> String {
             format!("added pending voter {:x}, to vote once it has caught up", record.id)
         }
         Some(Change::Add(record)) if !record.is_learner => format!("added voter {:x}", record.id),
+        Some(Change::Add(record)) if record.is_standby => format!("added standby {:x}", record.id),
         Some(Change::Add(record)) => format!("added learner {:x}", record.id),
         Some(Change::Remove(id)) => format!("removed {id:x}"),
-        Some(Change::Promote(id)) => format!("promoted {id:x}"),
+        Some(Change::Demote(id)) => format!("{id:x} is a standby"),
+        Some(Change::KeepSite(site)) => format!("only the site of {:x} is left", site.voter),
+        Some(Change::Promote(id) | Change::Activate(id)) => format!("promoted {id:x}"),
         Some(Change::Update(record)) => {
             format!("{:x} has the peer URLs {}", record.id, record.peer_urls.join(","))
         }

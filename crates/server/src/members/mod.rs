@@ -27,7 +27,7 @@ use crate::requests::principal::Principal;
 use crate::requests::propose::Proposer;
 use rusd_config::{Config, urls};
 use rusd_identity as identity;
-use rusd_network::membership::{UnsafeChange, Voters};
+use rusd_network::membership::{STANDBYS_MAX, UnsafeChange, Voters};
 use rusd_network::{Client, Liveness, TrafficClass, pb};
 use rusd_storage::Rejection;
 use rusd_storage::apply::State;
@@ -138,30 +138,21 @@ impl Members {
         learner: bool,
         actor: &Principal,
     ) -> Result<(MemberRecord, Vec<MemberRecord>), Error> {
-        let peer_urls = parse(peer_urls)?;
+        let record = MemberRecord { pending_voter: !learner, ..new_learner(peer_urls)? };
         self.check_strict(|view| view.may_add(learner))?;
-        let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs();
-        let id = identity::member_id(&peer_urls, "", Some(now));
-        self.add_with_id(id, peer_urls, learner, actor).await
-    }
-
-    /// Adds a member under this id. Only the leader checks whether that is safe.
-    pub(crate) async fn add_with_id(
-        &self,
-        id: u64,
-        peer_urls: Vec<String>,
-        learner: bool,
-        actor: &Principal,
-    ) -> Result<(MemberRecord, Vec<MemberRecord>), Error> {
-        let record = MemberRecord {
-            id,
-            peer_urls,
-            is_learner: true,
-            pending_voter: !learner,
-            ..MemberRecord::default()
-        };
         let members = self.change(Change::Add(record.clone()), actor).await?;
         Ok((record, members))
+    }
+
+    /// Adds a standby, and returns its id. It changes no quorum, so it needs no strict check.
+    pub async fn add_standby(&self, peer_urls: &[String], actor: &Principal) -> Result<u64, Error> {
+        // A switch may leave more, and those must still be able to replace themselves.
+        if self.state.members().iter().filter(|it| it.is_standby).count() >= STANDBYS_MAX {
+            return Err(Rejection::TooManyLearners.into());
+        }
+        let record = MemberRecord { is_standby: true, ..new_learner(peer_urls)? };
+        let id = record.id;
+        self.change(Change::Add(record), actor).await.map(|_| id)
     }
 
     /// Removes a member permanently.
@@ -215,7 +206,7 @@ impl Members {
         }
     }
 
-    /// Removes, updates or promotes a member in the name of `actor`.
+    /// Makes a change in the name of `actor`.
     pub async fn change(
         &self,
         mut change: Change,
@@ -394,6 +385,14 @@ fn applied(
         Ok(Err(rejection)) => Err(rejection.into()),
         Err(_) => Err(Error::Stopped),
     }
+}
+
+/// The record of a member that is added now.
+fn new_learner(peer_urls: &[String]) -> Result<MemberRecord, Error> {
+    let peer_urls = parse(peer_urls)?;
+    let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs();
+    let id = identity::member_id(&peer_urls, "", Some(now));
+    Ok(MemberRecord { id, peer_urls, is_learner: true, ..MemberRecord::default() })
 }
 
 /// Validates peer URLs as etcd does: at least one, each with a scheme and port and no path. Returns

@@ -79,8 +79,11 @@ impl Members {
         while self.evaluate(&is_linked, |view| view.due_promotion(caught_up, removal)).is_some() {
             let (term, mut effective) = self.settled_membership().await?;
             let members = self.state.members();
-            let mut alive: Vec<u64> =
-                members.iter().map(|record| record.id).filter(|id| is_linked(*id)).collect();
+            let mut alive: Vec<u64> = members
+                .iter()
+                .filter(|it| !it.is_standby && is_linked(it.id))
+                .map(|it| it.id)
+                .collect();
             if !self.evaluate(&is_linked, |view| view.vote_is_free()) {
                 // The quorum size grows, so do not count a member that has just died.
                 let pings = alive.iter().map(|id| async move {

@@ -20,8 +20,8 @@ mod startup;
 mod survey;
 mod unblock;
 
-pub use replace::finish_replacement;
 pub(crate) use replace::serve_replace;
+pub use replace::{SUCCESSOR_DIR, finish_replacement};
 pub use startup::StartupRepair;
 pub(crate) use unblock::serve_value;
 
@@ -234,10 +234,12 @@ fn is_blocked(state: &State) -> bool {
     matches!(*state.pause().borrow(), Some(Pause::Unreadable(_) | Pause::UnfitDelta(..)))
 }
 
-/// The other members that have a state or a vote.
+/// The other members that have a state or a vote. Standbys count only if there is no other copy.
 fn peers(state: &State, me: u64) -> Vec<u64> {
     let counted = state.members().into_iter().filter(|it| it.data_dir_id != 0 || !it.is_learner);
-    counted.map(|member| member.id).filter(|id| *id != me).collect()
+    let (standbys, others): (Vec<_>, Vec<_>) =
+        counted.filter(|it| it.id != me).partition(|it| it.is_standby);
+    if others.is_empty() { standbys } else { others }.iter().map(|member| member.id).collect()
 }
 
 /// For a member whose hash was seen to differ from a majority's. Returns whether it takes care of
@@ -397,7 +399,9 @@ async fn give_up_leadership(server: &Server) {
 async fn copy_member_list(driver: &Driver<'_>, known: &[InitialMember]) {
     let mut changed = driver.state.members_changed();
     loop {
-        let members: Vec<_> = driver.state.members().into_iter().map(initial_member).collect();
+        let counted =
+            driver.state.members().into_iter().filter(|it| !it.is_standby || it.id == driver.me());
+        let members: Vec<_> = counted.map(initial_member).collect();
         let copy = driver.repair.record.borrow().members.clone().unwrap_or_else(|| known.to_vec());
         let has = |member: &InitialMember| {
             copy.iter().any(|it| it.id == member.id && it.peer_urls == member.peer_urls)

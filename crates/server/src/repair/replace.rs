@@ -24,7 +24,9 @@ use rusd_network::membership::{Voters, is_voter};
 use rusd_network::{CallError, Client, TrafficClass, pb};
 use rusd_storage::StorageError;
 use rusd_storage::command::MemberRecord;
-use rusd_storage::engine::{lock, sync_directory};
+use rusd_storage::command::change_member::Change;
+use rusd_storage::engine::{lock, sync_directory, write_durably};
+use rusd_storage::markers;
 use std::fmt::Display;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
@@ -32,7 +34,8 @@ use std::{fs, io};
 use tonic::{Code, Status};
 
 const DAMAGED_DIR: &str = "member.damaged";
-const SUCCESSOR_DIR: &str = "member.rejoin";
+/// Where the next member of a data dir is prepared.
+pub const SUCCESSOR_DIR: &str = "member.rejoin";
 
 fn failed(path: &Path, detail: impl Display) -> StorageError {
     StorageError::Io { action: "replace", path: path.into(), detail: detail.to_string() }
@@ -78,6 +81,7 @@ impl StartupRepair<'_> {
             new_id: id,
             peer_urls: replacement.member.peer_urls,
             is_learner: replacement.is_learner,
+            is_standby: replacement.is_learner && self.directory.join(markers::STANDBY).exists(),
             incarnation: replacement.incarnation,
         };
         let members = self.ask_leader(request).await?.members.into_iter().map(initial_member);
@@ -106,8 +110,12 @@ impl StartupRepair<'_> {
         let response = self.ask_leader(pb::ReplaceRequest::default()).await?;
         let old = response.members.into_iter().find(|member| member.id == self.stored.member_id);
         let old = old.ok_or_else(|| failed(&self.directory, "the leader does not list it"))?;
+        if old.is_standby {
+            write_durably(&self.directory.join(markers::STANDBY), "")?;
+        }
         let replacement = Replacement {
             is_learner: !is_voter(&old),
+
             member: initial_member(MemberRecord { id: rand::rng().next_u64().max(1), ..old }),
             incarnation: response.incarnation,
         };
@@ -203,10 +211,19 @@ pub(crate) async fn serve_replace(
         }
     }
     if !is_trial && server.state.all_members(|member| member.id != request.new_id) {
-        let pb::ReplaceRequest { new_id, peer_urls, is_learner, .. } = request;
+        let pb::ReplaceRequest { new_id, peer_urls, is_learner, is_standby, .. } = request;
         let peer_urls = crate::members::parse(&peer_urls)?;
         let actor = Principal::member();
-        server.members.add_with_id(new_id, peer_urls, is_learner, &actor).await.map_err(refused)?;
+        let pending_voter = !is_learner && !is_standby;
+        let record = MemberRecord {
+            id: new_id,
+            peer_urls,
+            is_learner: true,
+            pending_voter,
+            is_standby,
+            ..MemberRecord::default()
+        };
+        server.members.change(Change::Add(record), &actor).await.map_err(refused)?;
     }
     Ok(pb::ReplaceResponse { members: server.state.members(), incarnation })
 }

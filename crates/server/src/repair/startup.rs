@@ -177,8 +177,14 @@ impl<'a> StartupRepair<'a> {
         let urls: Vec<String> = self.known_peers().flat_map(|it| it.peer_urls.clone()).collect();
         let lists = remote::all(&self.links.dialer, &urls, self.links.timeouts.round_trip).await;
         let ours = lists.into_iter().filter(|list| list.cluster_id == self.stored.cluster_id);
+        // The known members include no standby, which a peer lists as a learner.
+        let counts = |it: &remote::RemoteMember| {
+            !it.is_learner || self.known_peers().any(|known| known.id == it.id)
+        };
         let mut peers: Vec<(u64, Vec<String>)> = match ours.max_by_key(|list| list.members.len()) {
-            Some(list) => list.members.into_iter().map(|it| (it.id, it.peer_urls)).collect(),
+            Some(list) => {
+                list.members.into_iter().filter(counts).map(|it| (it.id, it.peer_urls)).collect()
+            }
             None => self.known_peers().map(|it| (it.id, it.peer_urls.clone())).collect(),
         };
         let successor = self.record.replacement.as_ref().map(|it| it.member.id);

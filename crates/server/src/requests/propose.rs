@@ -230,6 +230,15 @@ fn is_load(command: &proposal::Command) -> bool {
     matches!(command, Put(_) | DeleteRange(_) | Txn(_) | DeltaTxn(_) | LeaseGrant(_))
 }
 
+/// Whether a standby may propose a command. It must still remove the key of a lock that was waiting
+/// when it became a standby. A local continuous backup begins with an empty checkpoint.
+fn suits_standby(command: &proposal::Command, principal: &Principal) -> bool {
+    use proposal::Command::{Authenticate, ChangeMember, PublishMember};
+    matches!(command, Authenticate(_) | ChangeMember(_) | PublishMember(_))
+        || matches!(command, proposal::Command::LeaseCheckpoint(it) if it.items.is_empty())
+        || *principal == Principal::member_for_keys()
+}
+
 /// Whether a command is refused while so many requests wait, and so many entries are unapplied.
 fn exceeds_limits(command: &proposal::Command, waiters: usize, backlog: u64) -> bool {
     let factor = if is_load(command) { 1 } else { PRIORITY_FACTOR };
@@ -264,7 +273,9 @@ impl ProposerInner {
         command: proposal::Command,
         principal: &Principal,
     ) -> Result<(Waiter, Box<Proposal>, usize), Error> {
-        if self.consensus.is_canary {
+        if self.consensus.is_canary
+            || (self.consensus.is_standby() && !suits_standby(&command, principal))
+        {
             return Err(Error::NotForLearner);
         }
         // While the disk hangs, requests time out but their entries stay queued.

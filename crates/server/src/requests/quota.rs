@@ -237,7 +237,8 @@ fn of_txn(txn: &Txn) -> u64 {
 /// # Errors
 /// There is no space; the alarm is then raised.
 pub async fn admit(server: &Server, cost: u64) -> Result<(), Error> {
-    if cost == 0 {
+    // A standby refuses the write with an error on which clients try another member.
+    if cost == 0 || server.consensus.is_standby() {
         return Ok(());
     }
     let quota = &server.quota;
@@ -271,7 +272,9 @@ pub async fn admit(server: &Server, cost: u64) -> Result<(), Error> {
 pub async fn raise(server: &Server) {
     let member_id = server.identity.member_id;
     // A damaged member cannot compact, which must not stop the others.
-    let is_exempt = server.config.canary || !server.repair.condition().is_serving();
+    let is_exempt = server.config.canary
+        || server.consensus.is_standby()
+        || !server.repair.condition().is_serving();
     if is_exempt || server.state.is_alarmed(member_id, AlarmType::Nospace) {
         return;
     }

@@ -222,6 +222,12 @@ impl ReadIndex {
             )
     }
 
+    /// Makes one attempt to get a read index from another member. It logs no failure.
+    pub(crate) async fn index_of_leader(&self) -> Option<u64> {
+        let leader = Some(self.0.consensus.believed_leader()).filter(|leader| *leader != 0)?;
+        self.0.index_from_leader(leader).await.ok()
+    }
+
     /// Returns the numbers of ReadIndex requests since startup that timed out, and that saw a
     /// leader change.
     pub fn failures(&self) -> (u64, u64) {

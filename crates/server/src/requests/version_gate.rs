@@ -56,6 +56,10 @@ impl VersionGate {
         if self.presence.seen(member.id).is_some_and(|seen| seen.protocol < DELTAS_SINCE) {
             return Some(false);
         }
+        // No older release can join as a standby.
+        if member.is_standby && member.protocol_version == 0 {
+            return Some(true);
+        }
         (member.protocol_version != 0).then_some(member.protocol_version >= DELTAS_SINCE)
     }
 

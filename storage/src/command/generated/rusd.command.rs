@@ -411,6 +411,9 @@ pub struct MemberRecord {
     /// publish; 0 = never started.
     #[prost(uint32, tag = "8")]
     pub protocol_version: u32,
+    /// A learner for a second site, which `promote` refuses.
+    #[prost(bool, tag = "9")]
+    pub is_standby: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct PublishMember {
@@ -508,7 +511,7 @@ pub struct ChangeLimits {
 /// Shares an entry with openraft's membership, and adds, replaces or removes one member record.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ChangeMember {
-    #[prost(oneof = "change_member::Change", tags = "1, 2, 3, 4, 5")]
+    #[prost(oneof = "change_member::Change", tags = "1, 2, 3, 4, 5, 6, 7, 8")]
     pub change: ::core::option::Option<change_member::Change>,
 }
 /// Nested message and enum types in `ChangeMember`.
@@ -529,7 +532,24 @@ pub mod change_member {
         /// `origin`, unless it is 0, becomes the incarnation id.
         #[prost(uint64, tag = "5")]
         KeepOnly(u64),
+        /// a voter becomes a standby
+        #[prost(uint64, tag = "6")]
+        Demote(u64),
+        /// a standby becomes a voter
+        #[prost(uint64, tag = "7")]
+        Activate(u64),
+        /// Like `keep_only`, for the promotion of standbys.
+        #[prost(message, tag = "8")]
+        KeepSite(super::KeepSite),
     }
+}
+/// Only the members `ids` remain. One is the voter, and the others are its standbys.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct KeepSite {
+    #[prost(uint64, tag = "1")]
+    pub voter: u64,
+    #[prost(uint64, repeated, tag = "2")]
+    pub ids: ::prost::alloc::vec::Vec<u64>,
 }
 /// Members on peer protocol 1 may reject all of these at apply, so propose none while such a member
 /// remains.

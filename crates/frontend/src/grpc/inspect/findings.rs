@@ -22,6 +22,7 @@ pub async fn has_quorum(server: &Server) -> bool {
 pub fn collect(server: &Server, descriptions: &Descriptions, has_quorum: bool) -> Vec<pb::Finding> {
     let member = |member: MemberRecord| MemberReport {
         id: member.id,
+        is_standby: member.is_standby,
         name: member.name,
         peer_urls: member.peer_urls,
         client_urls: member.client_urls,

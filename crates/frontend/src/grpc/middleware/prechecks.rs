@@ -76,7 +76,11 @@ impl Prechecks {
             && path != "/etcdserverpb.Watch/Watch"
             && !serves_while_damaged(path);
         let mut cancel = is_cancellable.then(|| self.damaged.lock().child_token());
-        if consensus.is_learner() {
+        if consensus.is_standby() {
+            if !serves_as_standby(path) {
+                return Err(Error::NotForLearner.into());
+            }
+        } else if consensus.is_learner() {
             self.admit_as_learner(path)?;
             cancel = self.canary_stopped.clone().filter(|_| method.kind != CallKind::Unary);
         }
@@ -119,6 +123,7 @@ fn is_diagnostic(path: &str) -> bool {
             | "/etcdserverpb.Auth/AuthStatus"
             | "/rusd.inspect.Inspect/Overview"
             | "/rusd.inspect.Inspect/Recent"
+            | "/rusd.sites.Sites/Describe"
     )
 }
 
@@ -138,8 +143,18 @@ pub(super) fn serves_out_of_service<B>(request: &Request<B>, condition: Conditio
         "/etcdserverpb.Auth/Authenticate" => {
             matches!(condition, Condition::Diverged | Condition::Verifying)
         }
+        "/rusd.sites.Sites/Leave" | "/rusd.sites.Sites/Begin" => condition == Condition::Verifying,
         path => serves_while_damaged(path),
     }
+}
+
+/// A standby serves what a canary does, and the calls that promote it.
+fn serves_as_standby(path: &str) -> bool {
+    serves_as_learner(path)
+        || serves_as_canary(path)
+        || is_diagnostic(path)
+        || path.starts_with("/rusd.sites.")
+        || path == "/rusd.revisions.History/Identify"
 }
 
 /// What else a canary serves, unlike other learners. A txn that writes fails when it is proposed.

@@ -19,6 +19,7 @@ use pb::limits::limits_server::LimitsServer;
 use pb::repair::repair_server::RepairServer;
 use pb::revisions::history_server::HistoryServer;
 use pb::revisions::revisions_server::RevisionsServer;
+use pb::sites::sites_server::SitesServer;
 use pb::v3electionpb::election_server::ElectionServer;
 use pb::v3lockpb::lock_server::LockServer;
 use rusd_api as pb;
@@ -81,6 +82,7 @@ impl Services {
             .add_service(with_limits!(InspectServer::from_arc(api.clone()), &config))
             .add_service(with_limits!(LimitsServer::from_arc(api.clone()), &config))
             .add_service(with_limits!(RepairServer::from_arc(api.clone()), &config))
+            .add_service(with_limits!(SitesServer::from_arc(api.clone()), &config))
             .add_service(with_limits!(HistoryServer::from_arc(api.clone()), &config))
             .add_service(with_limits!(RevisionsServer::from_arc(api.clone()), &config));
         Self {

@@ -99,6 +99,16 @@ const PATHS: &[(&str, &[(&str, &str)])] = &[
         ],
     ),
     ("rusd.repair.Repair", &[("AcceptMajority", "rusd/repair/accept-majority")]),
+    (
+        "rusd.sites.Sites",
+        &[
+            ("Describe", "rusd/sites/describe"),
+            ("AddStandby", "rusd/sites/add-standby"),
+            ("SetRole", "rusd/sites/set-role"),
+            ("Leave", "rusd/sites/leave"),
+            ("Begin", "rusd/sites/begin"),
+        ],
+    ),
     ("rusd.revisions.Revisions", &[("Raise", "rusd/revisions/raise")]),
     (
         "rusd.revisions.History",
@@ -135,7 +145,7 @@ mod tests {
     #[test]
     fn each_path_leads_to_a_method() {
         let rows = PATHS.iter().map(|(_, methods)| methods.len()).sum::<usize>();
-        assert_eq!((rows, METHODS.len()), (63, 63));
+        assert_eq!((rows, METHODS.len()), (68, 68));
         assert!(
             find("/v3/watch")
                 .is_some_and(|method| method.is_client_streaming && method.is_server_streaming)

@@ -39,6 +39,8 @@ pub struct Field {
     pub json_name: String,
     pub kind: FieldKind,
     pub repeated: bool,
+    #[cfg(test)]
+    is_unpacked: bool,
     pub oneof: Option<usize>,
 }
 
@@ -185,6 +187,8 @@ impl<'a> DescriptorIndex<'a> {
             json_name: field.json_name().into(),
             kind,
             repeated: field.label() == Label::Repeated,
+            #[cfg(test)]
+            is_unpacked: field.options.as_ref().is_some_and(|it| it.packed == Some(false)),
             oneof: field.oneof_index.and_then(|index| usize::try_from(index).ok()),
         }
     }
@@ -232,6 +236,7 @@ mod tests {
             for field in fields {
                 assert!(
                     !field.repeated
+                        || field.is_unpacked
                         || matches!(
                             field.kind,
                             FieldKind::Message(_) | FieldKind::Text | FieldKind::Bytes

@@ -109,7 +109,8 @@ function members(overview) {
 			cell: (member) => [
 				h("strong", {}, name(member)),
 				member.id === overview.leader_id && h("span", { class: "badge" }, "leader"),
-				member.is_learner && h("span", { class: "badge plain" }, "learner"),
+				member.is_learner && h("span", { class: "badge plain" }, member.is_standby ? "standby" : "learner"),
+				member.lag_millis && h("span", { class: "quiet" }, ` lag ${(number(member.lag_millis) / 1000).toFixed(1)} s`),
 				member.id === overview.member_id && h("span", { class: "quiet" }, " this member"),
 			],
 		},

@@ -142,6 +142,8 @@ interface Member {
 	client_urls?: string[];
 	is_learner?: boolean;
 	is_etcd?: boolean;
+	is_standby?: boolean;
+	lag_millis?: string;
 	answers?: boolean;
 	version?: string;
 	applied_index?: string;

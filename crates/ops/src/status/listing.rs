@@ -1,0 +1,51 @@
+//! The member list, completed by what etcd's form of it omits for standbys.
+
+use rusd_client::pb::Member;
+use rusd_client::pb::sites::{DescribeRequest, DescribeResponse};
+use rusd_ctl::client::{Client, Deadline, RpcError, method};
+
+/// The members of a cluster.
+#[derive(Debug, Default, PartialEq)]
+pub struct Listing {
+    /// `None` if the response had no header.
+    pub cluster_id: Option<u64>,
+    /// A standby has its client URLs here.
+    pub members: Vec<Member>,
+    /// The IDs of the standbys.
+    pub standbys: Vec<u64>,
+}
+
+impl Listing {
+    /// Asks the client's cluster.
+    pub async fn of(
+        client: &Client,
+        linearizable: bool,
+        deadline: Deadline,
+    ) -> Result<Self, RpcError> {
+        let response = client.members(linearizable, deadline).await?;
+        let cluster_id = response.header.map(|header| header.cluster_id);
+        let mut listing = Self { cluster_id, members: response.members, standbys: Vec::new() };
+        let may_be_standby = |member: &Member| member.is_learner && member.client_ur_ls.is_empty();
+        if !listing.members.iter().any(may_be_standby) {
+            return Ok(listing);
+        }
+        // With several endpoints, a member that lags could otherwise give this response.
+        let request = DescribeRequest { linearizable };
+        let sites: DescribeResponse =
+            match client.call(method::DESCRIBE_SITES, request, deadline).await {
+                Err(error) if error.is_timeout || error.code == tonic::Code::Unavailable => {
+                    return Err(error);
+                }
+                // etcd, older releases and a namespace's proxy refuse the call.
+                response => response.unwrap_or_default(),
+            };
+        for standby in sites.members.into_iter().filter(|member| member.is_standby) {
+            if let Some(member) = listing.members.iter_mut().find(|it| it.id == standby.id) {
+                // A standby that has started since the list was read has published both.
+                (member.name, member.client_ur_ls) = (standby.name, standby.client_urls);
+                listing.standbys.push(standby.id);
+            }
+        }
+        Ok(listing)
+    }
+}

@@ -1,0 +1,107 @@
+//! The age of a standby's data. It needs no clock of another host.
+//!
+//! At each tick the standby asks the leader for a read index. Once it has applied that index, it
+//! has every write from before the time at which it asked. So the lag is an upper bound, and it
+//! keeps growing while no quorum responds. The file `STANDBY` carries it across a restart.
+
+use crate::Server;
+use rusd_network::tick;
+use rusd_storage::engine::write_durably;
+use rusd_storage::markers;
+use std::collections::VecDeque;
+use std::path::Path;
+use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+
+/// After a restart, the lag may be too high by this much.
+const SAVE_INTERVAL: Duration = Duration::from_secs(5);
+/// With more samples that wait for their index, every second one is dropped.
+const SAMPLES_MAX: usize = 1024;
+
+/// An index that covers all writes from before a time. That time is kept by both clocks, because
+/// the system's may be set back, and the monotonic one stops while the host sleeps.
+#[derive(Clone, Copy)]
+struct Sample {
+    index: u64,
+    at: (Instant, SystemTime),
+}
+
+#[derive(Default)]
+pub(super) struct Samples {
+    /// The newest one whose index is applied.
+    reached: Option<Sample>,
+    waiting: VecDeque<Sample>,
+}
+
+impl Samples {
+    fn add(&mut self, sample: Sample) {
+        if self.waiting.len() == SAMPLES_MAX {
+            self.waiting = self.waiting.iter().copied().step_by(2).collect();
+        }
+        self.waiting.push_back(sample);
+    }
+
+    fn reached(&mut self, applied: u64) -> Option<Sample> {
+        while let Some(sample) = self.waiting.pop_front_if(|sample| sample.index <= applied) {
+            self.reached = Some(sample);
+        }
+        self.reached
+    }
+}
+
+fn reached(server: &Server) -> Option<Sample> {
+    server.standby.samples.lock().reached(server.consensus.applied_index())
+}
+
+/// This standby has every write that is older. `None` if it has never been current.
+pub fn of(server: &Server) -> Option<Duration> {
+    let (monotonic, system) = reached(server)?.at;
+    Some(monotonic.elapsed().max(system.elapsed().unwrap_or_default()))
+}
+
+fn load(path: &Path) -> Option<Sample> {
+    let text = std::fs::read_to_string(path).ok()?;
+    let (index, millis) = text.trim().split_once(' ')?;
+    let time = UNIX_EPOCH.checked_add(Duration::from_millis(millis.parse().ok()?))?;
+    time.elapsed().ok()?;
+    Some(Sample { index: index.parse().ok()?, at: (Instant::now(), time) })
+}
+
+/// Takes samples while this member is a standby. It never returns.
+pub async fn measure(server: &Server) {
+    let path = server.engine.directory().join(markers::STANDBY);
+    let samples = &server.standby.samples;
+    // The commit index is stored late. But a promotion keeps the whole log, so that counts.
+    let (bounds, floor) = server.engine.log_bounds();
+    let end = bounds.map(|(_, last)| last).max(floor).map_or(0, |last| last.index + 1);
+    samples.lock().reached = load(&path).filter(|sample| sample.index <= end);
+    let mut members = server.state.members_changed();
+    let mut saved_at: Option<Instant> = None;
+    loop {
+        while !server.state.is_standby(server.identity.member_id) {
+            // `server` keeps the sender alive.
+            let _ = members.changed().await;
+        }
+        let at = (Instant::now(), SystemTime::now());
+        if let Some(index) = server.read.index_of_leader().await {
+            samples.lock().add(Sample { index, at });
+        }
+        let is_due = |it: &Sample| saved_at.is_none_or(|saved| it.at.0 > saved + SAVE_INTERVAL);
+        if let Some(Sample { index, at }) = reached(server).filter(is_due) {
+            saved_at = Some(at.0);
+            let millis = at.1.duration_since(UNIX_EPOCH).unwrap_or_default().as_millis();
+            let (path, text) = (path.clone(), format!("{index} {millis}\n"));
+            // An older file only overstates the lag.
+            let _ = tokio::task::spawn_blocking(move || write_durably(&path, &text)).await;
+        }
+        tick::next().await;
+    }
+}
+
+#[test]
+fn few_samples_wait_and_none_counts_early() {
+    let mut samples = Samples::default();
+    (1..=5000).for_each(|index| samples.add(Sample { index, at: (Instant::now(), UNIX_EPOCH) }));
+    assert!(samples.waiting.len() <= SAMPLES_MAX);
+    let reached = [0, 1, 4990].map(|applied| samples.reached(applied).map(|sample| sample.index));
+    assert_eq!(reached, [None, Some(1), Some(4990)]);
+}

@@ -1,0 +1,86 @@
+//! Prepares a data directory for a member that was added to a running cluster. With its identity
+//! written here, the member starts with unchanged flags, although they name another site.
+
+use rusd_identity::repair_record::RepairRecord;
+use rusd_identity::{InitialMember, StoredIdentity};
+use rusd_ops::admin::Admin;
+use rusd_server::repair::SUCCESSOR_DIR;
+use rusd_storage::engine::{keep_owner, lock, sync_directory};
+use std::error::Error;
+use std::path::{Path, PathBuf};
+use std::{fs, io};
+
+/// Writes the identity of the listed member with these peer URLs beside the directory `member`. A
+/// start that finds no such directory uses it.
+pub fn prepare_successor(
+    cluster: &Admin,
+    data_dir: &Path,
+    peer_urls: &[String],
+) -> Result<(), Box<dyn Error>> {
+    let listing = cluster.listing()?;
+    let own =
+        listing.members.iter().find(|it| it.peer_ur_ls.iter().any(|url| peer_urls.contains(url)));
+    let id = own
+        .filter(|it| it.client_ur_ls.is_empty())
+        .ok_or("the cluster lists no new member with these peer URLs")?
+        .id;
+    let known = listing.members.into_iter().map(|it| InitialMember {
+        id: it.id,
+        name: it.name,
+        peer_urls: it.peer_ur_ls,
+    });
+    let mut stored =
+        StoredIdentity::of_running_cluster(id, listing.cluster_id.unwrap_or(0), known.collect());
+    if let Ok(Some(old)) = rusd_identity::load(&data_dir.join("member")) {
+        stored.peers_server_name = old.peers_server_name;
+    }
+    let successor = data_dir.join(SUCCESSOR_DIR);
+    if successor.exists() {
+        fs::remove_dir_all(&successor)?;
+    }
+    rusd_identity::create(&successor, &stored)?;
+    Ok(give_to_owner(&successor)?)
+}
+
+/// The command may run as root, and the member as another user.
+fn give_to_owner(path: &Path) -> io::Result<()> {
+    keep_owner(path);
+    if !path.symlink_metadata()?.is_dir() {
+        return Ok(());
+    }
+    fs::read_dir(path)?.try_for_each(|entry| give_to_owner(&entry?.path()))
+}
+
+/// `rusd rejoin --standby`. Returns where the old data is, or `None` if an earlier run has moved
+/// it. That move is the last step, so an interrupted run is simply repeated.
+pub fn rejoin(cluster: &Admin, data_dir: &Path) -> Result<Option<PathBuf>, Box<dyn Error>> {
+    let member = data_dir.join("member");
+    if !member.exists() && rusd_identity::exists(&data_dir.join(SUCCESSOR_DIR)) {
+        return Ok(None);
+    }
+    let old = rusd_identity::load(&member)?.filter(|stored| !stored.is_canary());
+    let old = old.ok_or(format!("{} holds no member of a rusd cluster", member.display()))?;
+    let _alone = lock(&member)?;
+    let known = RepairRecord::load(&member).members.unwrap_or(old.founders);
+    let own = known.iter().find(|it| it.id == old.member_id).ok_or("its peer URLs are unknown")?;
+    let listing = cluster.listing()?;
+    if listing.cluster_id != Some(old.cluster_id) {
+        return Err("the endpoints belong to another cluster".into());
+    }
+    if listing.standbys.contains(&old.member_id) {
+        cluster.member_remove(old.member_id)?;
+    } else if listing.members.iter().any(|it| it.id == old.member_id) {
+        return Err(
+            "that cluster still lists this member; --endpoints must name the promoted site".into(),
+        );
+    }
+    cluster.add_standby(&format!("{:x}", old.member_id), &own.peer_urls.join(","))?;
+    prepare_successor(cluster, data_dir, &own.peer_urls)?;
+    let aside = data_dir.join(format!("former-{:x}", old.member_id));
+    fs::create_dir_all(&aside)?;
+    keep_owner(&aside);
+    sync_directory(data_dir)?;
+    fs::rename(&member, aside.join("member"))?;
+    sync_directory(&aside).and_then(|()| sync_directory(data_dir))?;
+    Ok(Some(aside))
+}

@@ -1,0 +1,46 @@
+//! One voter has a higher leader priority. It gets the leadership after faults, the others serve
+//! without it, and it does not lead while it keeps failing.
+
+use super::{Actor, Phase};
+use crate::checks::{self, RETRY_DELAY};
+use crate::cluster::{Cluster, name};
+use crate::scenario::episode;
+use rusd_sim::protocol::Command;
+use tokio::time::sleep;
+
+pub const ACTOR: Actor = Actor {
+    name: "priorities",
+    phase: Phase::Afterwards,
+    share: 0.25,
+    prepare: |world| world.members >= 3 && !world.has_former_members && world.is_fast(),
+    run: |cluster| Box::pin(run(cluster)),
+};
+
+async fn run(cluster: &Cluster) {
+    let mut others = cluster.members();
+    let preferred = others.swap_remove(cluster.between(0..others.len()));
+    if others.len() < 2 {
+        return;
+    }
+    let flags = &cluster.seats[preferred].bootstrap_flags;
+    flags.borrow_mut().push("--rusd-leader-priority=1".into());
+    cluster.stop(preferred, Command::Kill);
+    cluster.restart(preferred);
+    episode(cluster, false).await;
+    while cluster.leader().await != Some(preferred) {
+        sleep(RETRY_DELAY * 5).await;
+    }
+    for round in 0..4 {
+        cluster.stop(preferred, Command::Kill);
+        checks::writes_through(cluster, &others).await;
+        sleep(cluster.world.election_timeout * 3).await;
+        cluster.restart(preferred);
+        // That would be long enough for a voter without setbacks.
+        sleep(cluster.world.election_timeout * 15 + RETRY_DELAY * 10).await;
+        if round >= 2 && cluster.leader().await == Some(preferred) {
+            cluster.violation(format!("{} keeps failing, and leads", name(preferred)));
+        }
+    }
+    flags.borrow_mut().pop();
+    cluster.restart_all_with(Vec::new()).await;
+}
