@@ -287,6 +287,14 @@ groups:
         annotations:
           summary: etcd members hold different histories.
           description: '{{ $value }} peers of {{ $labels.instance }} of {{ $labels.job }} hold another history. Clients may see different data.'
+      - alert: rusdStandbyLags
+        expr: rusd_standby_lag_seconds{job=~".*etcd.*"} > 30
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: etcd standby member is behind the voters.
+          description: '{{ $labels.instance }} of {{ $labels.job }} may lack the writes of the last {{ $value | humanizeDuration }}.'
       - alert: rusdWritesStalled
         expr: rusd_writes_stalled{job=~".*etcd.*"} > 0
         for: 1m

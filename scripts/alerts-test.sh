@@ -254,6 +254,8 @@ if [ "$server" = rusd ]; then
     check "nor has a short outage" copier_fires "1x27 0x2" "0.2x27 stale"
     check "it falls behind" copier_fires 1x30 "0.2x20 60+60x9" rusdCopyLags
     check "its copier has exited" copier_fires "1x20 0x9" "0.2x20 stale" rusdCopyDown
+    check "a standby member falls behind" fires_on "$dir/made-up.yml" 30 rusdStandbyLags \
+        <<<"      - {series: 'rusd_standby_lag_seconds{job=\"etcd\",instance=\"m1\"}', values: '0.2x20 60+60x9'}"
 fi
 
 # etcd exits when its disk is full.

@@ -12,6 +12,7 @@
 #   undo-etcd    restores a namespace on etcd, also from snapshot files
 #   trial        takes etcd through a canary, the live migration and back, under writes
 #   move         moves one of two tenants to another store with `rusd copy`, under writes; needs jq
+#   sites        loses a site, promotes its standbys, brings it back and switches back; needs jq
 #   undo-scale   measures an undo in a large store; it runs only if it is named
 #
 # k8s-test.sh [--members 1|3] [--STAGE]... [--server rusd|etcd] [--keep]
@@ -24,16 +25,16 @@ sizes="" stages="" server=rusd keep=0
 while [ $# -gt 0 ]; do
     case $1 in
         --members) sizes=${2:?--members needs a number}; shift 2 ;;
-        --restore | --decode | --undo | --undo-object | --undo-accidents | --undo-kinds | --undo-etcd | --trial | --move | --undo-scale) stages+=" ${1#--}"; shift ;;
+        --restore | --decode | --undo | --undo-object | --undo-accidents | --undo-kinds | --undo-etcd | --trial | --move | --sites | --undo-scale) stages+=" ${1#--}"; shift ;;
         --server) server=${2:?--server needs rusd or etcd}; shift 2 ;;
         --keep) keep=1; shift ;;
-        *) echo "usage: $0 [--members 1|3] [--restore|--decode|--trial|--move|--undo[-object|-accidents|-kinds|-etcd|-scale]]... [--server rusd|etcd] [--keep]" >&2; exit 2 ;;
+        *) echo "usage: $0 [--members 1|3] [--restore|--decode|--trial|--move|--sites|--undo[-object|-accidents|-kinds|-etcd|-scale]]... [--server rusd|etcd] [--keep]" >&2; exit 2 ;;
     esac
 done
 command -v openssl >/dev/null || { echo "$0: openssl is needed for certificates" >&2; exit 1; }
 [ "$server" = rusd ] || [ -z "$stages" ] || { echo "$0: only --members works with --server $server" >&2; exit 2; }
 selected=$sizes$stages
-[ -n "$selected" ] || sizes="1 3" stages="restore decode undo undo-object undo-accidents undo-kinds undo-etcd trial move"
+[ -n "$selected" ] || sizes="1 3" stages="restore decode undo undo-object undo-accidents undo-kinds undo-etcd trial move sites"
 kube=${KUBE:-tools/bin}
 [ -n "${KUBE:-}" ] || tools/build.sh kube-apiserver kubectl || exit 1
 [ -n "${KUBE:-}" ] || [ "$selected" = " restore" ] || tools/build.sh kube-controller-manager || exit 1

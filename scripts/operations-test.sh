@@ -253,6 +253,29 @@ add_and_remove_member() {
     remove_d
 }
 
+second_site() {
+    rm -rf "$WORK"/d/{etc/default/rusd,var/lib/etcd/*}
+    run install#debian-package.1 d
+    run membership#add-a-member.1
+    run second-site#add-a-standby.1
+    start_d
+    healthy d
+    crash d
+    admin "etcdctl put never-arrived 1 && ETCDCTL_ENDPOINTS=$(endpoint a) etcdctl get never-arrived"
+    must a "sudo systemctl stop rusd"
+    crash b c
+    must d "sudo systemctl start rusd"
+    eventually try second-site#promote-the-second-site.1
+    revision=$(sed -n 's/.*from the old site is \([0-9]*\).*/\1/p' "$WORK/output")
+    run second-site#bring-the-first-site-back.1
+    run_allowing 1 second-site#bring-the-first-site-back.2
+    expect '^\+never-arrived$'
+    rm -r "$WORK"/[abc]/var/lib/etcd/default/former-*
+    healthy a b c
+    run second-site#switch-sites.1
+    remove_d
+}
+
 change_members() {
     local b
     add_and_remove_member
@@ -457,6 +480,6 @@ if [ -n "${RUNBOOKS:-}" ]; then
 fi
 runbook age_cluster
 shuffle renew_certificates restart_and_upgrade replace_member lose_quorum back_up_and_restore restore_to_a_time \
-    alarms_and_limits change_members proxy_and_discovery authenticate copy_keys
+    alarms_and_limits change_members proxy_and_discovery authenticate copy_keys second_site
 for name in "${shuffled[@]}" migrate; do runbook "$name"; done
 require_all_blocks_ran

@@ -13,7 +13,7 @@
 #   CLUSTER=...           becomes the member list that the previous block printed
 #   rusd doctor           gets --data-dir, since it sees the members of all hosts
 #   to-etcd --check       gets $login, and the timeouts that sudo drops
-#   --from=URL, --to=URL  get root's certificate
+#   --from=URL, --to=URL  get root's certificate, and so does rejoin --standby
 #   -o etcd               is dropped
 #   # repeat until ...    retries its line
 #
@@ -63,7 +63,7 @@ create_hosts() { # create_hosts RUSD
     mkdir "$WORK/bin"
     ln -s "$(realpath "$1")" "$WORK/bin/rusd"
     ln -s rusd "$WORK/bin/etcdctl"
-    for name in bash cat cp curl date env grep install ln mkdir mv rm sed sh sleep tail tee touch wc; do
+    for name in bash cat cp curl date diff env grep install ln mkdir mv rm sed sh sleep tail tee touch wc; do
         ln -s "$(type -P "$name")" "$WORK/bin/$name"
     done
     for name in apt chown dpkg-deb hostname journalctl scp sudo systemctl systemd-run; do
@@ -121,6 +121,7 @@ translate() { # translate HOST: from stdin to stdout
     sed -E -e "s/^NAME=a /NAME=$host /; s/(^| )IP=10\.0\.0\.1 /\1IP=10.0.0.$n /; s/^REVISION=[0-9]+/REVISION=$revision/" \
         -e "s#(^|=-|[ =\"'<>])/(etc|home|mnt|opt|root|run|srv|tmp|usr|var)/#\1@ROOT@/\2/#g; s#@ROOT@#$WORK/$host#g" \
         -e "s#--(from|to)=https?://[^ ]+#& --\1-cacert=$pki/ca.crt --\1-cert=$pki/root.crt --\1-key=$pki/root.key#g" \
+        -e "s#rejoin --standby#& --cacert=$pki/ca.crt --cert=$pki/root.crt --key=$pki/root.key#" \
         -e "s#http://([0-9\$])#$scheme://\1#g; s/ -o etcd / /; s#rusd doctor\$#& --data-dir=$WORK/$host/var/lib/etcd/default#" \
         -e "s/127\.0\.0\.1:/$net.10$n:/g; s/,127\.0\.0\.1( |$)/,127.0.0.1,$net.100\1/g; ${addresses}s/\b10\.0\.0\./$net./g" \
         -e "s/:2379\b/:$CLIENT_PORT/g; s/:2380\b/:$PEER_PORT/g" \
