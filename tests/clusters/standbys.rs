@@ -299,3 +299,47 @@ async fn a_watcher_that_has_seen_lost_writes_is_told_to_list_again() {
     let json: serde_json::Value = serde_json::from_str(&body).expect("JSON");
     assert_eq!(json["ballot"]["ids"].as_array().map(Vec::len), Some(2), "{body}");
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_forced_start_and_a_restore_leave_the_standbys_out() {
+    let mut cluster = sites(1, &[], &[]).await;
+    for member in [1, 0] {
+        cluster.terminate(member).await;
+        cluster.members[member].flags.push("--force-new-cluster".into());
+        cluster.start(member);
+        cluster.members[member].flags.pop();
+    }
+    assert!(!cluster.members[1].process().wait().await.success());
+    assert!(cluster.log(1).contains("rusd promote"), "{}", cluster.log(1));
+    replicate(&cluster, "forced", []).await;
+    assert_eq!(members(&cluster.client(0)).await.expect("a list").len(), 1);
+    let line = format!("rejoin --standby --data-dir={}", cluster.members[1].data_dir.display());
+    expect(&cluster, 0, &line, 0, "former-");
+    cluster.start(1);
+    replicate(&cluster, "saved", [1]).await;
+
+    cluster.kill(0);
+    let file = cluster.members[1].data_dir.with_extension("db");
+    expect(&cluster, 1, &format!("ctl snapshot save {}", file.display()), 0, "saved");
+    let mut restored = Cluster::prepare(1, &QUICK);
+    let mut restore = Command::new(rusd());
+    restore.args(["snapshot", "restore", "--name=m0"]).arg(file);
+    restore.arg("--data-dir").arg(&restored.members[0].data_dir);
+    restore.arg(format!("--initial-cluster={}", restored.initial_cluster));
+    restore.arg(format!("--initial-advertise-peer-urls={}", restored.members[0].peer_url()));
+    let done = run(restore, TEST_TIMEOUT);
+    assert_eq!(done.code, Some(0), "{done:#?}");
+    restored.start(0);
+    assert_eq!(read(&restored, 0).await, b"saved");
+    assert_eq!(members(&restored.client(0)).await.expect("a list").len(), 1);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_standby_is_not_removed_if_its_replacement_would_be_refused() {
+    let mut cluster = Cluster::running(5, &QUICK).await;
+    expect(&cluster, 0, "switch m0", 1, "--allow-fewer-voters");
+    expect(&cluster, 0, "switch m0 --allow-fewer-voters", 0, "m4 is now a standby");
+    cluster.kill(4);
+    expect(&cluster, 0, "replace m4 --wait=false", 1, "three standbys");
+    assert_eq!(members(&cluster.client(0)).await.expect("a list").len(), 5);
+}

@@ -179,6 +179,17 @@ async fn a_replaced_host_joins_with_the_settings_of_the_cluster() {
     })
     .await;
 
+    until(&["--standby"], 1, "--standby adds one host").await;
+    until(&["--standby", "s=127.0.0.6,127.0.0.1"], 0, "").await;
+    let distant = Host(root.path().join("s"));
+    succeeded(distant.install(prod.join("s.sh")));
+    members.push(distant.start());
+    eventually("a healthy standby", || async {
+        let status = run(distant.shell(". ../prod/client.env; \"$1\" status"), TEST_TIMEOUT);
+        (status.code == Some(0) && status.stdout.contains(" standby")).then_some(())
+    })
+    .await;
+
     until(&["d=127.0.0.5"], 0, "").await;
     let added = read(prod.join("member-d.env"));
     assert!(added.contains("COMMON=all\n") && !added.contains("OWN="), "{added}");

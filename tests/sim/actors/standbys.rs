@@ -2,7 +2,7 @@
 //! first site is then promoted, and the second returns as its standbys. Commands are interrupted.
 //!
 //! A switch loses no write and no lease. A promotion keeps what any standby had, makes one cluster,
-//! and issues no revision again.
+//! and issues no revision again. A watcher that has seen a lost write is told to list again.
 
 use super::ledger::Ledger;
 use super::{Actor, Phase};
@@ -15,7 +15,9 @@ use crate::security;
 use crate::world::World;
 use rusd::pb::etcdserverpb::{LeaseGrantRequest, LeaseTimeToLiveRequest, RangeRequest};
 use rusd_sim::protocol::Command;
-use tokio::time::sleep;
+use rusd_testkit::linearizability::wire::{Range, WatchRequests};
+use std::time::Duration;
+use tokio::time::{sleep, timeout};
 
 pub const ACTOR: Actor = Actor {
     name: "standbys",
@@ -26,6 +28,8 @@ pub const ACTOR: Actor = Actor {
 };
 
 const KEY: &str = "other/last-write";
+const SILENCE_MAX: Duration = Duration::from_secs(30);
+const WATCHED: &str = "other/after-promotion";
 
 fn prepare(world: &mut World) -> bool {
     let suits = world.members <= 3 && world.formats == [3] && !world.has_former_members;
@@ -156,6 +160,29 @@ async fn switch(cluster: &Cluster, all: &Seats, voters: &Seats) {
     ledger.settle(cluster).await;
 }
 
+/// Resumes a watch at a revision that only the lost site had, after each error, as clients do.
+async fn watch_until_compacted(cluster: &Cluster, seat: usize, start: i64) {
+    let range = Range { from: WATCHED.into(), to: format!("{WATCHED}\0") };
+    loop {
+        let (_requests, sent) = WatchRequests::new(&range, start, false);
+        if let Ok(mut responses) = connect(seat, REQUEST_TIMEOUT).watch.watch(sent).await {
+            // A power cut sends no reset.
+            while let Ok(Ok(Some(response))) =
+                timeout(SILENCE_MAX, responses.get_mut().message()).await
+            {
+                if !response.events.is_empty() {
+                    return cluster
+                        .violation(format!("a watch on {} has outlived its history", name(seat)));
+                }
+                if response.compact_revision > start {
+                    return;
+                }
+            }
+        }
+        sleep(RETRY_DELAY).await;
+    }
+}
+
 async fn promote(cluster: &Cluster, lost: &Seats, standbys: &Seats) {
     let newest = cluster.pick(&Vec::from_iter(standbys.iter().copied()));
     standbys
@@ -175,8 +202,14 @@ async fn promote(cluster: &Cluster, lost: &Seats, standbys: &Seats) {
     }
     // A standby applies an entry before it is durable.
     sleep(RETRY_DELAY * 15).await;
-    operate(cluster, "promote --yes", standbys, 4).await;
-    cluster.configurations.replace(vec![standbys.clone()]);
+    let watchers =
+        standbys.iter().map(|seat| watch_until_compacted(cluster, *seat, revision + 1_000_000));
+    let promotion = async {
+        operate(cluster, "promote --yes", standbys, cluster.pick(&[0, 4, 4])).await;
+        cluster.configurations.replace(vec![standbys.clone()]);
+        until_ok(cluster, async |client| client.put(WATCHED, "new").await).await;
+    };
+    tokio::join!(futures::future::join_all(watchers), promotion);
     checks::recovery(cluster).await;
     checks::equal_state(cluster).await;
     if until_ok(cluster, async |client| client.get(KEY).await).await != Some(value) {

@@ -10,6 +10,9 @@ use super::{MemberSpec, member_spec};
 use crate::status::{Cluster, ConnectionArgs, Member, Role};
 use rusd_gocompat::shell_quote;
 
+/// The members add no more than this.
+const STANDBYS_MAX: usize = 3;
+
 /// The input of the checks.
 pub(super) struct Preflight<'a> {
     pub cluster: &'a Cluster,
@@ -73,6 +76,12 @@ impl Preflight<'_> {
             ));
         }
         if member.is_standby {
+            // A switch may leave more standbys than can be added.
+            if self.cluster.members.iter().filter(|it| it.is_standby).count() > STANDBYS_MAX {
+                return Err("the cluster has three standbys besides this one, so no replacement \
+                    could be added. To remove it, use `etcdctl member remove`"
+                    .into());
+            }
             return Ok(member_spec(member));
         }
         self.check_others_up(member, down)?;

@@ -115,7 +115,6 @@ impl StartupRepair<'_> {
         }
         let replacement = Replacement {
             is_learner: !is_voter(&old),
-
             member: initial_member(MemberRecord { id: rand::rng().next_u64().max(1), ..old }),
             incarnation: response.incarnation,
         };
