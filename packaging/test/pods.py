@@ -1,6 +1,6 @@
 """Runs the pods of the chart as processes, with the commands, variables, volumes and probes that helm renders, and does to them what happens
 to pods: a volume is lost, members are added and taken away, a new version comes. With MINIO=PATH, a new cluster then starts from a continuous
-backup.
+backup. Two more releases are the sites of one cluster.
 
 usage: unshare -nm python3 pods.py HELM CHART ROOT [ROOT_OF_NEWER]     a ROOT is an unpacked image
 
@@ -26,6 +26,7 @@ import yaml
 HELM, CHART, *ROOTS = sys.argv[1:]
 NAMESPACE, RELEASE = "prod", "rusd"
 TIMEOUT_SECS = 240
+releases = []
 work = tempfile.mkdtemp(prefix="rusd-pods-")
 
 
@@ -37,12 +38,17 @@ def say(text):
     print(f"{time.monotonic() - begin:6.1f} s  {text}", flush=True)
 
 
+def all_pods():
+    return [pod for release in releases for pod in release.pods.values()]
+
+
 def until(what, is_done):
     end = time.monotonic() + TIMEOUT_SECS
     while not is_done():
-        cluster.tend()
+        for release in releases:
+            release.tend()
         if time.monotonic() > end:
-            for pod in cluster.pods.values():
+            for pod in all_pods():
                 print(f"--- {pod.name}\n" + "".join(open(pod.log).readlines()[-15:]))
             sys.exit(f"after {TIMEOUT_SECS} s still not: {what}")
         time.sleep(0.2)
@@ -52,7 +58,8 @@ def until(what, is_done):
 class Pod:
     """A place where containers run: an address, files, and volumes that outlive them."""
 
-    def __init__(self, name, number):
+    def __init__(self, cluster, name, number):
+        self.cluster = cluster
         self.name, self.address = name, f"10.77.0.{10 + number}"
         self.process, self.root, self.log = None, f"{work}/{name}/root", f"{work}/{name}.log"
         self.volume = f"{work}/{name}/volume"
@@ -86,7 +93,7 @@ class Pod:
             inside = self.root + mount["mountPath"]
             os.makedirs(inside, exist_ok=True)
             if mount["name"] in secrets:
-                for name, text in cluster.objects["Secret", secrets[mount["name"]]["secretName"]]["data"].items():
+                for name, text in self.cluster.objects["Secret", secrets[mount["name"]]["secretName"]]["data"].items():
                     with open(f"{inside}/{name}", "wb") as file:
                         file.write(base64.b64decode(text))
                     os.chmod(f"{inside}/{name}", secrets[mount["name"]]["defaultMode"])
@@ -98,7 +105,7 @@ class Pod:
         self.user = f"{user}:{group}"
 
     def variables(self, container):
-        found = dict(cluster.objects["ConfigMap", container["envFrom"][0]["configMapRef"]["name"]]["data"])
+        found = dict(self.cluster.objects["ConfigMap", container["envFrom"][0]["configMapRef"]["name"]]["data"])
         for each in container["env"]:
             found[each["name"]] = each.get("value", self.name).replace("$(POD_NAME)", self.name)
         return found
@@ -113,12 +120,12 @@ class Pod:
         return ["ip", "netns", "exec", self.name, "chroot", f"--userspec={self.user}", self.root, *words], variables
 
     def start(self):
-        spec = cluster.template["spec"]
-        self.prepare(cluster.image, spec)
+        spec = self.cluster.template["spec"]
+        self.prepare(self.cluster.image, spec)
         self.resume()
 
     def resume(self):
-        command, variables = self.command(cluster.template["spec"]["containers"][0])
+        command, variables = self.command(self.cluster.template["spec"]["containers"][0])
         with open(self.log, "a") as log:
             self.process = subprocess.Popen(command, env=variables, stdout=log, stderr=log)
         self.restarts += 1
@@ -126,11 +133,11 @@ class Pod:
     def stop(self, how=signal.SIGTERM):
         process, self.process = self.process, None
         process.send_signal(how)
-        process.wait(cluster.template["spec"]["terminationGracePeriodSeconds"])
+        process.wait(self.cluster.template["spec"]["terminationGracePeriodSeconds"])
 
     def probe(self, which):
-        probe = cluster.template["spec"]["containers"][0][which]["httpGet"]
-        ports = {port["name"]: port["containerPort"] for port in cluster.template["spec"]["containers"][0]["ports"]}
+        probe = self.cluster.template["spec"]["containers"][0][which]["httpGet"]
+        ports = {port["name"]: port["containerPort"] for port in self.cluster.template["spec"]["containers"][0]["ports"]}
         try:
             with urllib.request.urlopen(f"http://{self.address}:{ports[probe['port']]}{probe['path']}", timeout=5) as answer:
                 return answer.status == 200
@@ -139,7 +146,7 @@ class Pod:
 
     def execute(self, *words, **streams):
         """kubectl exec"""
-        command, variables = self.command(cluster.template["spec"]["containers"][0], list(words))
+        command, variables = self.command(self.cluster.template["spec"]["containers"][0], list(words))
         return subprocess.run(command, env=variables, text=True, **{"stdout": subprocess.PIPE, "stderr": subprocess.PIPE, **streams})
 
     def lose_volume(self):
@@ -149,21 +156,23 @@ class Pod:
 class Cluster:
     """What Kubernetes knows, and does by itself."""
 
-    def __init__(self):
+    def __init__(self, release=RELEASE, first_address=0):
+        self.release, self.first_address = release, first_address
         self.pods, self.objects, self.gone, self.image = {}, {}, {}, ROOTS[0]
-        self.runner = Pod("runner", 90)
+        self.runner = Pod(self, f"{release}-runner", 90 + first_address)
+        releases.append(self)
 
     def render(self, members, *more):
-        text = run(HELM, "template", RELEASE, CHART, "-n", NAMESPACE, f"--set=members={members}", *more, stdout=subprocess.PIPE, text=True,
+        text = run(HELM, "template", self.release, CHART, "-n", NAMESPACE, f"--set=members={members}", *more, stdout=subprocess.PIPE, text=True,
                    stderr=subprocess.DEVNULL).stdout
         return {(each["kind"], each["metadata"]["name"]): each for each in yaml.safe_load_all(text) if each}
 
     def apply(self, objects):
         self.objects.update(objects)
-        stateful = self.objects["StatefulSet", RELEASE]["spec"]
+        stateful = self.objects["StatefulSet", self.release]["spec"]
         self.template, wanted = stateful["template"], stateful["replicas"]
         for number in reversed(range(wanted, len(self.pods))):
-            pod = self.pods.pop(f"{RELEASE}-{number}")
+            pod = self.pods.pop(f"{self.release}-{number}")
             if pod.process.poll() is None:
                 pod.stop()
             assert stateful["persistentVolumeClaimRetentionPolicy"]["whenScaled"] == "Retain"
@@ -171,19 +180,19 @@ class Cluster:
             self.gone[pod.name] = pod
             run("umount", "-R", pod.root)
         for number in range(len(self.pods), wanted):
-            name = f"{RELEASE}-{number}"
-            self.pods[name] = self.gone.get(name) or Pod(name, number)
+            name = f"{self.release}-{number}"
+            self.pods[name] = self.gone.get(name) or Pod(self, name, self.first_address + number)
             self.pods[name].start()
 
     def scale(self, replicas):
         """kubectl scale: no job runs, and the settings stay."""
-        self.objects["StatefulSet", RELEASE]["spec"]["replicas"] = replicas
+        self.objects["StatefulSet", self.release]["spec"]["replicas"] = replicas
         self.apply({})
 
-    def upgrade(self, members):
+    def upgrade(self, members, *more):
         """helm upgrade: first the job, which still reads the former settings, then everything else."""
-        objects = self.render(members, "--set=tls.secret=rusd-tls")
-        job = objects.pop(("Job", f"{RELEASE}-keep"))
+        objects = self.render(members, "--set=tls.secret=rusd-tls", *more)
+        job = objects.pop(("Job", f"{self.release}-keep"))
         spec = job["spec"]["template"]["spec"]
         self.runner.prepare(self.image, spec)
         command, variables = self.runner.command(spec["containers"][0])
@@ -301,6 +310,52 @@ def test_continuous_backup():
     assert not any(logged("rusd join: restoring", pods))
 
 
+def test_two_sites():
+    east, west = Cluster("rusd-east", 10), Cluster("rusd-west", 20)
+    names = {site: [f"{site.release}-{n}.{site.release}-peers.{NAMESPACE}.svc.cluster.local" for n in range(3)] for site in (east, west)}
+    with open(f"{work}/hosts", "a") as hosts:
+        hosts.writelines(f"10.77.0.{10 + site.first_address + n} {name}\n" for site in names for n, name in enumerate(names[site]))
+    issue = ["openssl", "req", "-x509", "-newkey", "rsa:2048", "-nodes"]
+    run(*issue, "-subj", "/CN=ca", "-keyout", "ca.key", "-out", "ca.crt", cwd=work, capture_output=True)
+    run(*issue, "-subj", "/CN=root", "-keyout", "tls.key", "-out", "tls.crt", "-CA", "ca.crt", "-CAkey", "ca.key",
+        "-addext", "basicConstraints=CA:FALSE", "-addext", ",DNS:".join(["subjectAltName=IP:127.0.0.1", "localhost", *names[east], *names[west]]),
+        cwd=work, capture_output=True)
+    files = {name: base64.b64encode(open(f"{work}/{name}", "rb").read()) for name in ("ca.crt", "tls.crt", "tls.key")}
+    east.objects["Secret", "rusd-tls"] = west.objects["Secret", "rusd-tls"] = {"data": files}
+
+    def other_site(site):
+        return "--set=otherSite={" + ",".join(f"https://{name}:2379" for name in names[site]) + "}"
+
+    def execute(site, line):
+        done = site.pods[f"{site.release}-0"].execute(*line.split())
+        assert done.returncode == 0, done
+        return done.stdout
+
+    def settle(what, voters):
+        until(what, lambda: east.is_ready() and west.is_ready() and len(voters.members()) == 6)
+        listed = [line.split(", ") for line in execute(voters, "etcdctl member list").splitlines()]
+        assert sorted(row[2] for row in listed if row[-1] == "false") == list(voters.pods), listed
+        assert all(execute(site, "etcdctl get greeting --print-value-only") == "hello\n" for site in names)
+
+    east.apply(east.render(3, "--set=tls.secret=rusd-tls"))
+    until("the first site is ready", east.is_ready)
+    for line in ("put greeting hello", "user add root:secret", "user grant-role root root", "auth enable"):
+        execute(east, f"etcdctl {line}")
+    west.apply(west.render(3, "--set=tls.secret=rusd-tls", other_site(east)))
+    settle("a second release has joined as standbys", east)
+    east.upgrade(3, other_site(west))
+    west.upgrade(3, other_site(east))
+    settle("the jobs of both sites keep all members", east)
+    take_down(east.pods.values(), False)
+    say(execute(west, "rusd promote --yes"))
+    for pod in east.pods.values():
+        pod.start()
+        until(f"{pod.name} has learned of its removal", lambda log=pod.log: "was just removed" in open(log).read())
+    settle("the first site is back as standbys", west)
+    execute(west, "rusd switch " + " ".join(east.pods))
+    settle("the first site votes again", east)
+
+
 begin, minio = time.monotonic(), None
 try:
     run("mount", "--make-rprivate", "/")
@@ -407,11 +462,13 @@ try:
     until("nothing was lost", greeting_is_there)
     if os.environ.get("MINIO"):
         test_continuous_backup()
+    take_down(cluster.pods.values(), False)
+    test_two_sites()
     print("the chart's pods pass")
 finally:
     if minio:
         minio.kill()
-    for pod in cluster.pods.values():
+    for pod in all_pods():
         if pod.process:
             pod.process.kill()
     if "KEEP" not in os.environ:
