@@ -28,7 +28,7 @@ use hyper_util::server::conn::auto::Builder;
 use hyper_util::service::TowerToHyperService;
 use rusd_transport::limits::{
     CONNECTION_WINDOW_BYTES, MAX_CONCURRENT_STREAMS, MAX_ERROR_RESETS, MAX_PEER_FRAME_BYTES,
-    MAX_PENDING_RESET_STREAMS, STREAM_WINDOW_BYTES,
+    MAX_PENDING_RESET_STREAMS, PEER_STREAM_WINDOW_BYTES,
 };
 use rusd_transport::slow_lookup;
 use std::collections::BTreeMap;
@@ -232,7 +232,7 @@ impl RouteTask {
         builder
             .http2()
             .auto_date_header(false)
-            .initial_stream_window_size(STREAM_WINDOW_BYTES)
+            .initial_stream_window_size(PEER_STREAM_WINDOW_BYTES)
             .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
             .max_frame_size(MAX_PEER_FRAME_BYTES)
             .max_concurrent_streams(MAX_CONCURRENT_STREAMS)

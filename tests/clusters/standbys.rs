@@ -343,3 +343,20 @@ async fn a_standby_is_not_removed_if_its_replacement_would_be_refused() {
     expect(&cluster, 0, "replace m4 --wait=false", 1, "three standbys");
     assert_eq!(members(&cluster.client(0)).await.expect("a list").len(), 5);
 }
+
+/// The window is renewed when half of it is used. So 1 MiB would carry 7 MB/s across 80 ms.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_peer_may_send_enough_for_a_long_link_before_the_first_response() {
+    use tokio::io::{AsyncReadExt, AsyncWriteExt};
+    const INITIAL_WINDOW_SIZE: [u8; 2] = [0, 4];
+    let cluster = Cluster::running(1, &QUICK).await;
+    let address = ("127.0.0.1", cluster.members[0].peer_port);
+    let mut stream = tokio::net::TcpStream::connect(address).await.expect("a connection");
+    stream.write_all(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0").await.expect("sent");
+    let mut header = [0; 9];
+    stream.read_exact(&mut header).await.expect("a frame");
+    let mut settings = vec![0; header[2].into()];
+    stream.read_exact(&mut settings).await.expect("its settings");
+    let window = settings.chunks(6).find_map(|it| it.strip_prefix(&INITIAL_WINDOW_SIZE));
+    assert_eq!(window, Some(&(8_u32 << 20).to_be_bytes()[..]));
+}

@@ -39,6 +39,7 @@ pub const STREAM_WINDOW_BYTES: u32 = 1 << 20;
 pub const CONNECTION_WINDOW_BYTES: u32 = 64 << 20;
 
 /// Flow control window of a peer stream: log entries and snapshots come in messages of several MiB.
+/// A distant member receives at least half of it in each round trip: 50 MB/s across 80 ms.
 pub const PEER_STREAM_WINDOW_BYTES: u32 = 8 << 20;
 
 /// Flow control window of a response stream from a member to the proxy.

@@ -24,7 +24,8 @@ use rusd_config::KeepAlive;
 use rusd_network::tunnel::{self, InboundConnection};
 use rusd_transport::limits::{
     CONNECTION_WINDOW_BYTES, MAX_CONCURRENT_STREAMS, MAX_ERROR_RESETS, MAX_HEADER_BYTES,
-    MAX_HEADER_FIELDS, MAX_PEER_FRAME_BYTES, MAX_PENDING_RESET_STREAMS, STREAM_WINDOW_BYTES,
+    MAX_HEADER_FIELDS, MAX_PEER_FRAME_BYTES, MAX_PENDING_RESET_STREAMS, PEER_STREAM_WINDOW_BYTES,
+    STREAM_WINDOW_BYTES,
 };
 use rusd_transport::{AcceptedConnection, Cork, Listener, RejectedConnection, RemotePeer};
 use std::future::poll_fn;
@@ -268,7 +269,10 @@ fn builder(options: &ServeOptions, streams: u32, executor: SmallCalls) -> Builde
         .keep_alive_interval(options.keep_alive.interval)
         .keep_alive_timeout(options.keep_alive.timeout);
     if options.conn_kind == ConnKind::Other {
-        builder.http2().max_frame_size(MAX_PEER_FRAME_BYTES);
+        builder
+            .http2()
+            .max_frame_size(MAX_PEER_FRAME_BYTES)
+            .initial_stream_window_size(PEER_STREAM_WINDOW_BYTES);
     }
     builder
 }
