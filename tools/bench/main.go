@@ -56,7 +56,7 @@ func parse(args []string) (options, error) {
 	f.BoolVar(&o.publish, "publish", false, "run the published workloads and write the page; with -only, measure some of them again")
 	f.StringVar(&o.out, "out", "docs", "directory of benchmarks.{json,md,svg}, for -publish and -render; README.md is in its parent")
 	f.StringVar(&o.reasons, "reasons", "tools/bench/missed.json", "file that explains missed targets")
-	f.StringVar(&o.only, "only", "", "comma-separated scenarios, workloads or name prefixes; empty: all except scale, keys, large, uncached and overload")
+	f.StringVar(&o.only, "only", "", "comma-separated scenarios, workloads or name prefixes; empty: all except scale, keys, large, uncached, overload and sites")
 	f.IntVar(&o.rounds, "rounds", 3, "rounds per server")
 	f.Float64Var(&o.scale, "scale", 1, "scale factor for operation and key counts")
 	f.Uint64Var(&o.seed, "seed", 1, "seed of the pods in the k8s and scale scenarios")

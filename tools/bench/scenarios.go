@@ -11,7 +11,7 @@ func scenarios() []Scenario {
 		incompressible(), idleMembers(), oneMember(), threeMembers(), sharedConnection(), idleConnections(),
 		emptyStart(), smallStore(), usualStore(), million(), space(), failover(3, 3), failover(5, 2),
 		watching(), leasing(), joining(), overTLS(), withUsers(), loggingIn(), backingUp(), auditing(), converting(), copying(),
-		atScale(), saturation(), manySmallKeys(), uncachedUpdates(), largeStore(),
+		atScale(), saturation(), manySmallKeys(), uncachedUpdates(), largeStore(), twoSites(),
 	)
 }
 

@@ -106,6 +106,6 @@ func setUpUsers(r *Round) error {
 	if err == nil {
 		_, err = client.AuthEnable(ctx)
 	}
-	r.who = someUser
+	r.who.User, r.who.Password = someUser.User, someUser.Password
 	return err
 }

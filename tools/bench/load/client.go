@@ -23,8 +23,13 @@ const CallTimeout = 30 * time.Second
 
 // Client returns etcd's official client without its log, because errors are returned.
 func Client(who Credentials, endpoints ...string) (*clientv3.Client, error) {
+	var options []grpc.DialOption
+	if who.Dial != nil {
+		options = append(options, grpc.WithContextDialer(who.Dial))
+	}
 	return clientv3.New(clientv3.Config{
 		Endpoints: endpoints, DialTimeout: CallTimeout, Logger: zap.NewNop(), TLS: who.tls, Username: who.User, Password: who.Password,
+		DialOptions: options,
 	})
 }
 

@@ -1,6 +1,7 @@
 package load
 
 import (
+	"context"
 	"crypto/tls"
 	"crypto/x509"
 	"errors"
@@ -14,6 +15,7 @@ import (
 type Credentials struct {
 	CA, Cert, Key  string // files
 	User, Password string
+	Dial           func(context.Context, string) (net.Conn, error) // if set, Client connects through it
 
 	tls *tls.Config // what the files hold, read once
 }

@@ -1,6 +1,7 @@
 package proc
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -94,6 +95,20 @@ func (c *Cluster) AddSeat() (*Member, error) {
 	}
 	c.setArgs(m, "existing")
 	return m, nil
+}
+
+// MoveTo gives all URLs TLS and this address. If there are running members, those of c join them, one after the other. To be called
+// before the start.
+func (c *Cluster) MoveTo(address net.IP, running []*Member) {
+	moved := strings.NewReplacer("http://127.0.0.1", "https://"+address.String())
+	for _, m := range c.Members {
+		m.ClientURL, m.PeerURL = moved.Replace(m.ClientURL), moved.Replace(m.PeerURL)
+	}
+	for i, m := range c.Members {
+		if c.setArgs(m, "new"); len(running) > 0 {
+			m.args = append(m.ClusterFlags(slices.Concat(running, c.Members[:i+1]), "existing"), c.flags...)
+		}
+	}
 }
 
 // Secure enables TLS between the members, and adds a client port with TLS beside the plain one. The flags are those for the client port;
@@ -243,7 +258,7 @@ func (c *Cluster) Endpoints() []string {
 func (c *Cluster) SecureEndpoints() []string {
 	var all []string
 	for _, m := range c.Members {
-		all = append(all, m.SecureURL)
+		all = append(all, cmp.Or(m.SecureURL, m.ClientURL))
 	}
 	return all
 }

@@ -29,6 +29,7 @@ var Metrics = []Metric{
 	{"list_s", "LIST under load", "s", false},
 	{"gap_ms", "write outage", "ms", false},
 	{"p50_ms", "p50", "ms", false},
+	{"plain_p50_ms", "p50, baseline", "ms", false},
 	{"p99_ms", "p99", "ms", false},
 	{"plain_p99_ms", "p99, baseline", "ms", false},
 	{"max_ms", "max", "ms", false},

@@ -184,7 +184,13 @@ func targets() []Target {
 	own("copier_mib", 200, "copy-first", "copy-follow")
 	own("lag_max_ms", 1000, "copy-follow")
 	// The lag counts only if the source has kept the pace, within 5 %.
-	all = append(all, Target{"copy-follow", "paced_rate", true, 1900, Own})
+	all = append(all, Target{"copy-follow", "paced_rate", true, 1900, Own}, Target{"sites-lag", "paced_rate", true, 1900, Own})
+	own("lag_max_ms", 500, "sites-lag")
+	for _, w := range []string{"sites-healthy", "sites-stalled", "sites-gone"} {
+		all = append(all, Target{w, "p50_ms", false, 1.1, OverPlain}, Target{w, "p99_ms", false, 1.1, OverPlain})
+	}
+	own("time_s", 5, "sites-promote")
+	own("gap_ms", 2000, "sites-switch")
 
 	for _, members := range []string{"1m", "3m"} {
 		for _, kind := range []string{"small-fast", "small-slow", "large-fast", "large-slow"} {

@@ -102,6 +102,26 @@ func (h *Host) Dial(ctx context.Context, address string) (conn net.Conn, err err
 	return conn, err
 }
 
+// Enter moves the calling thread into the host's network. The thread must be locked, and must never be unlocked.
+func (h *Host) Enter() error {
+	var namespace *os.File
+	var priority int
+	if err := h.onThread(func() (err error) {
+		if priority, err = unix.Getpriority(unix.PRIO_PROCESS, 0); err == nil {
+			namespace, err = os.Open("/proc/thread-self/ns/net")
+		}
+		return err
+	}); err != nil {
+		return err
+	}
+	defer namespace.Close()
+	// The kernel returns a nice value as its distance from 20.
+	return errors.Join(unix.Setpriority(unix.PRIO_PROCESS, 0, 20-priority), unix.Setns(int(namespace.Fd()), unix.CLONE_NEWNET))
+}
+
+// Disconnect drops all further packets from and to the host.
+func (h *Host) Disconnect() error { return h.tun.Close() }
+
 func (h *Host) close() error {
 	close(h.closed)
 	if h.tun != nil {
