@@ -11,7 +11,8 @@
 # no shell.
 #
 # With SHELLS, a directory with a result of shell.sh for each ARCH, it writes the second image. That
-# one has a shell, has the three commands in /usr/bin too, and sets --rusd-drop-in.
+# one has a shell, the hooks of Bitnami's chart, and the three commands in /usr/bin too. It sets
+# --rusd-drop-in.
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
 out=$(realpath -m "$1"); shift
@@ -54,7 +55,15 @@ for each in "$@"; do
     install -m 755 "${each#*=}" "$root/usr/local/bin/rusd"
     # One file under four names, so that each can be copied out of the image alone.
     for link in etcd etcdctl etcdutl; do ln "$root/usr/local/bin/rusd" "$root/usr/local/bin/$link"; done
-    [ -z "${SHELLS:-}" ] || for link in etcd etcdctl etcdutl; do ln "$root/usr/local/bin/rusd" "$root/usr/bin/$link"; done
+    if [ -n "${SHELLS:-}" ]; then
+        for link in etcd etcdctl etcdutl; do ln "$root/usr/local/bin/rusd" "$root/usr/bin/$link"; done
+        for hook in entrypoint run healthcheck preupgrade prestop snapshot; do
+            install -D -m 755 packaging/bitnami/hook.sh "$root/opt/bitnami/scripts/etcd/$hook.sh"
+        done
+        for file in libetcd etcd-env; do install -m 644 packaging/bitnami/library.sh "$root/opt/bitnami/scripts/$file.sh"; done
+        # Charts choose the user, who must be able to enter the working directory.
+        chmod 755 "$root/var/lib/etcd"
+    fi
     tar -C "$root" --sort=name --mtime="@$SOURCE_DATE_EPOCH" --owner=0 --group=0 --numeric-owner -cf "$work/layer.tar" .
     inside=$(sha256sum "$work/layer.tar" | cut -d' ' -f1)
     gzip -n "$work/layer.tar"

@@ -36,7 +36,7 @@ start_object_store
 pages=()
 for page in docs/*.md; do
     # These are for developers: their blocks are make targets. k8s-test.sh runs those of kubernetes.md.
-    # Those of statefulsets.md need a Kubernetes node, so no script runs them.
+    # Those of statefulsets.md need a Kubernetes node, so kubelet-test.sh follows that page.
     case $page in docs/kubernetes.md | docs/statefulsets.md | docs/envelope.md | docs/releasing.md | docs/testing.md) ;; *) pages+=("$page") ;; esac
 done
 extract_blocks "${pages[@]}"

@@ -39,6 +39,7 @@ compare         night shared binary the same requests to etcd and rusd for MINUT
 fuzz            night shared binary random requests to the client and peer APIs for MINUTES
 repair          night shared binary flips a bit under a loaded cluster, ROUNDS times, and shows each repair
 alerts          night shared binary docs/alerts.yml, with promtool on the metrics of real members
+kubelet         night alone  binary docs/statefulsets.md under a real kubelet
 soak            night alone  binary a small Kubernetes for an hour, in 1 GB of memory
 fuzz-parsers    night alone  source each parser that faces a network, guided by coverage, for MINUTES in all
 crash-sweep     night alone  source each crash point and flipped bit of small stores; PART=3/20 chooses a part
@@ -152,6 +153,12 @@ run_envelope() {
 
 build_k8s() { tools/build.sh etcdctl kube-apiserver kube-controller-manager kubectl k8swalk; }
 run_k8s() { with_own_ports scripts/k8s-test.sh ${short:+--members 3}; }
+
+build_kubelet() { tools/build.sh etcd etcdctl; }
+run_kubelet() {
+    local as_chart_10=removeMemberOnContainerTermination=true,preUpgradeJob.enabled=false
+    run_all "scripts/kubelet-test.sh "{"--megabytes 100 manifest","--auth --tls","--members 1","--set $as_chart_10"}
+}
 
 build_k8s_integration() { scripts/kubernetes-tests.sh --suite integration --build; }
 run_k8s_integration() { scripts/kubernetes-tests.sh --suite integration ${short:+"$short"}; }

@@ -70,6 +70,11 @@ jobs:
           sudo apt-get install -y xfsprogs btrfs-progs
           case $SUITE in
               deny) cargo install --locked cargo-deny ;;
+              kubelet)
+                  sudo apt-get install -y containernetworking-plugins debian-archive-keyring mmdebstrap
+                  "$RUNNER_TEMP/bin/micromamba" create -y -p "$RUNNER_TEMP/kubernetes" -c conda-forge kubernetes=1.34 kubernetes-helm
+                  echo "$RUNNER_TEMP/kubernetes/bin" >>"$GITHUB_PATH"
+                  ;;
               macos) rustup target add aarch64-apple-darwin ;;
               packages)
                   rustup target add x86_64-unknown-linux-musl aarch64-unknown-linux-musl

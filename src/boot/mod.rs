@@ -17,6 +17,7 @@
 //! Raft, the peer service and the waiting in this file; "front" serves clients.
 
 mod assemble;
+mod first_login;
 mod force_new_cluster;
 mod listeners;
 mod live_takeover;
@@ -31,10 +32,13 @@ mod signals;
 mod startup_progress;
 mod takeover_quorum;
 mod tasks;
+#[cfg(feature = "cli")]
+mod waiting_pod;
 
 pub use assemble::start_consensus;
 use assemble::{InitialState, StoreSource, assemble};
 use listeners::{Listeners, WaitingPort};
+use preflight::own_data::OwnData;
 use preflight::rollout;
 pub use preflight::{CheckError, check_takeover};
 pub use process::{run, run_with, stop_signal};
@@ -68,6 +72,8 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::runtime::{Builder, Runtime};
 use tokio_util::sync::CancellationToken;
+#[cfg(feature = "cli")]
+pub(crate) use waiting_pod::WaitingPod;
 
 /// Minimum number of threads that serve clients.
 pub(crate) const MIN_FRONT_THREADS: usize = 2;
@@ -412,14 +418,19 @@ async fn take_over(
     if let Some(prepared) = &waiting.prepared
         && !config.force_new_cluster
     {
+        let own = OwnData::new(prepared.database().clone());
+        if !config.drop_in {
+            // An operator chooses the order of the hosts, and runs `rusd check-takeover`.
+            own.passed.cancel();
+        }
         let quorum =
-            takeover_quorum::wait(&prepared.stored, &prepared.voters, dialer, peer, progress);
-        let member = (prepared.survey(), prepared.database().clone());
+            takeover_quorum::wait(&prepared.stored, &prepared.voters, &own, dialer, peer, progress);
+        let checks = rollout::report_readiness(config, dialer, (prepared.survey(), &own), progress);
         tokio::select! {
             // The wait serves the peer port, which the checks expect.
             biased;
             result = quorum => result?,
-            never = rollout::report_readiness(config, dialer, member, progress), if config.drop_in => never,
+            removed = checks, if config.drop_in => return Err(removed.into()),
         }
         progress.bootstrap_wait(None);
     }
@@ -473,6 +484,7 @@ async fn serve_clients(
     };
     let before_ready = async {
         needs_ports_early(server, committed).await;
+        wait_for(|| !first_login::is_due(server)).await;
         open_ports();
         if server.consensus.is_standby() {
             announce();
@@ -483,7 +495,7 @@ async fn serve_clients(
         is_ready = get_ready(server, committed, canary, stop, progress) => is_ready,
         failed = before_ready => failed,
     };
-    if is_ready? {
+    if is_ready? && stop.run_until_cancelled(first_login::set_up(&listeners.api)).await.is_some() {
         ignored_flags::warn(&server.config, server.identity.member_id, &server.state);
         open_ports();
         announce();

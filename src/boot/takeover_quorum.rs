@@ -3,6 +3,7 @@
 //! runs rusd. Waiting members recognize each other by their response to `GET /members`.
 
 use super::BootError;
+use super::preflight::own_data::{self, OwnData};
 use super::preflight::{CheckError, http2};
 use super::startup_progress::StartupProgress;
 use axum::routing::get;
@@ -15,6 +16,7 @@ use rusd_frontend::http::serve::{self, ConnKind, PingPolicy, ServeOptions};
 use rusd_identity::{InitialMember, StoredIdentity, remote};
 use rusd_transport::{Dialer, Port};
 use serde_json::{Value, json};
+use std::sync::Arc;
 use std::time::Duration;
 use tokio_util::sync::CancellationToken;
 
@@ -26,10 +28,11 @@ const OVERLAP_DELAY: Duration = Duration::from_millis(500);
 /// Timeout of one request. A peer that is importing its data responds only afterwards.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Waits until a quorum of `voters` runs rusd, counting this member.
+/// Waits until a quorum of `voters` runs rusd and has passed its checks, counting this member.
 pub async fn wait(
     stored: &StoredIdentity,
     voters: &[u64],
+    own: &Arc<OwnData>,
     dialer: &Dialer,
     ports: &[Port],
     progress: &StartupProgress,
@@ -37,6 +40,7 @@ pub async fn wait(
     let quorum = voters.len() / 2 + 1;
     let needed = quorum - usize::from(voters.contains(&stored.member_id));
     if needed == 0 {
+        own.passed.cancelled().await;
         return Ok(());
     }
     let shutdown = CancellationToken::new();
@@ -52,7 +56,7 @@ pub async fn wait(
             keep_alive: KeepAlive::default(),
             pings: PingPolicy::Never,
         };
-        serving.push(serve::serve_router(listener, router(stored), options));
+        serving.push(serve::serve_router(listener, router(stored).merge(own.pages()), options));
     }
     progress.bootstrap_wait(Some(format!(
         "waiting until {quorum} of the {} voters run rusd, because etcd and rusd cannot form one \
@@ -66,7 +70,7 @@ pub async fn wait(
         .collect();
     let probe = |member| runs_rusd(dialer, member, stored, progress);
     tokio::select! {
-        () = wait_until_running(&others, needed, probe) => {}
+        () = own.passed.cancelled().then(|()| wait_until_running(&others, needed, probe)) => {}
         () = serving.count().then(|_| std::future::pending()) => {}
     }
     Ok(())
@@ -141,6 +145,12 @@ async fn runs_rusd(
                 CheckError::GivenUp { rusd: member.name.clone(), etcd: "this member".into() };
             progress
                 .bootstrap_wait(Some(format!("{error}. etcd can still start on this data dir")));
+            return false;
+        }
+        if !own_data::has_passed(dialer, url).await {
+            progress.bootstrap_wait(Some(format!(
+                "waiting for a quorum of rusd. {} runs rusd, but has not passed its checks. etcd can \
+                 still start on this data dir", member.name)));
             return false;
         }
         match http2::passes(dialer, url, true).await {

@@ -62,12 +62,12 @@ const REJOIN_DELAY: Duration = Duration::from_secs(120);
 
 /// Set to `true` by the chart, which guarantees that only one process has these flags: a member
 /// without data has lost it and may be replaced.
-const REPLACES_VARIABLE: &str = "RUSD_JOIN_REPLACES";
+pub const REPLACES_VARIABLE: &str = "RUSD_JOIN_REPLACES";
 /// Set to `true` by the chart once the cluster has run. After that, not even losing all volumes
 /// bootstraps a new one.
-const BOOTSTRAPPED_VARIABLE: &str = "RUSD_FOUNDED";
+pub const BOOTSTRAPPED_VARIABLE: &str = "RUSD_FOUNDED";
 /// The client URLs of all members. The chart sets it.
-const ENDPOINTS_VARIABLE: &str = "RUSD_JOIN_ENDPOINTS";
+pub const ENDPOINTS_VARIABLE: &str = "RUSD_JOIN_ENDPOINTS";
 /// Set to `true` by the chart if the cluster has a second site. A new pod then gets the role of the
 /// other pods of its StatefulSet, and the first ones become standbys.
 const TWO_SITES_VARIABLE: &str = "RUSD_JOIN_TWO_SITES";
@@ -176,6 +176,7 @@ fn keep_only(names: &BTreeSet<String>) -> Result<(), String> {
     }
     for (done, member) in leaving_members.iter().enumerate() {
         retry_until(
+            &cluster(),
             || {
                 // A request to drain expires, and a removal may take many attempts.
                 for waiting in &leaving_members[done..] {
@@ -283,6 +284,12 @@ fn set_aside_removed(config: &Config) -> Result<(), String> {
         ));
         std::thread::sleep(rest);
     }
+    move_aside(config)
+}
+
+/// Keeps the data of a member that its cluster has removed.
+pub fn move_aside(config: &Config) -> Result<(), String> {
+    let member = member_dir(config);
     let aside = config.data_dir.join(REMOVED_DIR);
     let cleared = match fs::remove_dir_all(&aside) {
         Err(error) if error.kind() != ErrorKind::NotFound => Err(error),
@@ -300,7 +307,7 @@ fn set_aside_removed(config: &Config) -> Result<(), String> {
 }
 
 /// Whether the data directory holds anything that a member could resume from.
-fn has_data(config: &Config) -> bool {
+pub fn has_data(config: &Config) -> bool {
     // An unreadable directory may hold data.
     let holds_anything = |directory: &Path| match fs::read_dir(directory) {
         Ok(mut entries) => entries.next().is_some(),
@@ -366,10 +373,13 @@ fn ensure_membership(config: &Config, flags: &[String]) -> Result<(), String> {
              change the number of members"
         ));
     }
+    // All members may advertise the URL of a Service.
+    let is_unshared =
+        |url: &&String| members.iter().all(|it| is_own(it) || !it.client_ur_ls.contains(url));
     if let Some(url) = config
         .advertise_peer_urls
         .iter()
-        .chain(&config.advertise_client_urls)
+        .chain(config.advertise_client_urls.iter().filter(is_unshared))
         .find(|url| probe(url) == Reachability::Listening)
     {
         return Err(format!(
@@ -387,7 +397,9 @@ fn ensure_membership(config: &Config, flags: &[String]) -> Result<(), String> {
                 config.data_dir.display()
             ));
         }
-        if let Some(url) = former.client_ur_ls.iter().find(|url| cluster().is_healthy(url)) {
+        if let Some(url) =
+            former.client_ur_ls.iter().filter(is_unshared).find(|url| cluster().is_healthy(url))
+        {
             return Err(format!(
                 "member {id} is healthy at {url}, so it was not replaced. Check --data-dir"
             ));
@@ -395,8 +407,8 @@ fn ensure_membership(config: &Config, flags: &[String]) -> Result<(), String> {
         super::print_stderr(&format!(
             "rusd join: {name} has lost its data; replacing member {id}\n"
         ));
-        let is_removed = |members: &[Member]| members.iter().all(|member| member.id != former.id);
-        retry_until(|| cluster().member_remove(former.id), is_removed)
+        wait_for_a_peer(config, &members, false)?;
+        remove(&cluster(), former.id)
             .map_err(|error| format!("failed to remove member {id}: {error}"))?;
     }
     wait_for_a_peer(config, &members, false)?;
@@ -406,7 +418,7 @@ fn ensure_membership(config: &Config, flags: &[String]) -> Result<(), String> {
         true => cluster().add_standby(name, &config.advertise_peer_urls.join(",")),
         false => cluster().member_add(&config.advertise_peer_urls),
     };
-    retry_until(add, |members| members.iter().any(is_own))
+    retry_until(&cluster(), add, |members| members.iter().any(is_own))
         .map_err(|error| format!("failed to add {name}: {error}"))?;
     finish_joining(config, &members)
 }
@@ -455,6 +467,8 @@ fn wait_for_a_peer(config: &Config, members: &[Member], is_added: bool) -> Resul
                     urls.join(",")
                 ));
             }
+        } else if responses.iter().all(|peer| peer.protocol.is_none()) {
+            return Err("the cluster runs etcd, which rusd cannot join".into());
         } else if !is_added || responses.iter().any(|peer| peer.members.iter().any(is_reserved)) {
             return Ok(());
         }
@@ -535,16 +549,26 @@ fn find_cluster(config: &Config) -> Option<Vec<Member>> {
     }
 }
 
+/// Removes a member, with retries.
+pub fn remove(cluster: &Admin, id: u64) -> Result<(), AdminError> {
+    retry_until(
+        cluster,
+        || cluster.member_remove(id),
+        |members| members.iter().all(|it| it.id != id),
+    )
+}
+
 /// Retries a membership change until the member list shows it. A failed request may still have
 /// taken effect.
 fn retry_until(
+    cluster: &Admin,
     change: impl Fn() -> Result<(), AdminError>,
     is_done: impl Fn(&[Member]) -> bool,
 ) -> Result<(), AdminError> {
     let deadline = Instant::now() + RETRY_TIMEOUT;
     loop {
         let result = change();
-        if result.is_ok() || cluster().members().is_ok_and(|members| is_done(&members)) {
+        if result.is_ok() || cluster.members().is_ok_and(|members| is_done(&members)) {
             return Ok(());
         }
         if Instant::now() > deadline {

@@ -7,7 +7,7 @@ use super::{
 };
 use crate::boot::{self, BootError};
 use rusd_config::names::{HUMAN_LOG_TARGET, STRUCTURED_LOG_TARGET};
-use rusd_config::{Config, Diagnostic, Flags, Notice, ParseError, flags, suggestions};
+use rusd_config::{Config, Diagnostic, Flags, Login, Notice, ParseError, flags, suggestions};
 use rusd_identity::bootstrap::BootstrapError;
 use rusd_logging::{self as logging, Logging, LoggingError};
 use std::process::ExitCode;
@@ -18,8 +18,13 @@ pub fn run(
     environment: &[(String, String)],
     is_orchestrated: bool,
 ) -> ExitCode {
-    match Flags::read(arguments, environment) {
-        Ok(flags) => serve(&flags, is_orchestrated),
+    let mut variables = super::bitnami::Variables(environment.to_vec());
+    let root_login = variables.take_for_member();
+    match Flags::read(arguments, &variables.0) {
+        Ok(flags) => match root_login {
+            Ok(root_login) => serve(&flags, is_orchestrated, root_login),
+            Err(error) => reject_config(&error.to_string(), None),
+        },
         Err(ParseError::Help) => help::show_for(arguments),
         Err(ParseError::Version) => print(&version::text()),
         Err(ParseError::Usage(diagnostic)) => {
@@ -42,7 +47,7 @@ pub fn run(
     }
 }
 
-fn serve(flags: &Flags, is_orchestrated: bool) -> ExitCode {
+fn serve(flags: &Flags, is_orchestrated: bool, root_login: Option<Login>) -> ExitCode {
     match Logging::new(flags) {
         Ok(logging) => {
             // As in etcd, errors in a configuration file go to stderr, wherever the file directs
@@ -74,7 +79,7 @@ fn serve(flags: &Flags, is_orchestrated: bool) -> ExitCode {
     }
     log_notices(flags);
     let config = match Config::new(flags) {
-        Ok(config) => Config { is_orchestrated, ..config },
+        Ok(config) => Config { is_orchestrated, root_login, ..config },
         Err(error) if error.is_startup_error() => {
             tracing::error!(fatal = true, %error, advice = error.advice(), "discovery failed");
             return ExitCode::from(EXIT_FAILURE);

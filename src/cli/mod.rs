@@ -16,6 +16,7 @@
 mod archive;
 mod backup;
 mod banner;
+mod bitnami;
 mod bundle;
 mod certs;
 mod check_takeover;
@@ -76,6 +77,7 @@ const SUBCOMMANDS: &[Subcommand] = &[
     (certs::command, certs::run),
     (gateway::command, gateway::run),
     (proxy::command, proxy::run),
+    (bitnami::command, bitnami::run),
     (join::join_command, join::join),
     (join::keep_command, join::keep),
     (pod_snapshots::send_command, pod_snapshots::send),
@@ -99,6 +101,8 @@ pub fn main() -> ExitCode {
     match arguments.first().map(String::as_str) {
         Some("help") if arguments.len() == 1 => help::show(),
         Some(word) if is_subcommand(word) => run(&arguments),
+        // The chart names no command, so this is the image's default one.
+        None if bitnami::Variables(environment()).is_from_chart() => bitnami::run_hook("run", &[]),
         _ => member::run(&arguments, &environment(), false),
     }
 }

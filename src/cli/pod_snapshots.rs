@@ -206,7 +206,7 @@ pub fn restore_point(
 
 /// Runs an offline command, and returns its output for the log. It gets its own process, so that
 /// the member that starts afterwards inherits neither its logger nor its memory.
-fn rusd(arguments: &[&str]) -> io::Result<String> {
+pub fn rusd(arguments: &[&str]) -> io::Result<String> {
     let output = std::env::current_exe()
         .and_then(|binary| std::process::Command::new(binary).args(arguments).output())
         .map_err(|error| io::Error::other(format!("failed to run rusd: {error}")))?;

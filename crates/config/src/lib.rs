@@ -137,6 +137,8 @@ pub struct Config {
     /// Whether `rusd join` started this member, which means that an orchestrator starts all initial
     /// members.
     pub is_orchestrated: bool,
+    /// With this, a new cluster enables authentication before it serves clients.
+    pub root_login: Option<Login>,
     /// Whether the process belongs to another program.
     pub is_embedded: bool,
     /// `--corrupt-check-time`; zero lets the member choose the pace.
@@ -320,6 +322,7 @@ impl Config {
             discovery,
             join_existing: flags.text("initial-cluster-state") == "existing",
             is_orchestrated: false,
+            root_login: None,
             is_embedded: false,
             repair: storage::repair(flags),
             force_new_cluster: flags.boolean("force-new-cluster"),

@@ -166,6 +166,13 @@ fn several(members: &[RunningMember]) -> DiscoveryError {
 /// Runs `read` where the relative paths of a process resolve.
 fn in_directory_of<T>(process: &Process, read: impl FnOnce() -> Option<T>) -> Option<T> {
     let own = env::current_dir();
+    // A pod's user may be unable to enter the directory that all its processes start in.
+    if own
+        .as_ref()
+        .is_ok_and(|own| std::fs::read_link(process.directory()).is_ok_and(|it| it == *own))
+    {
+        return read();
+    }
     env::set_current_dir(process.directory()).ok()?;
     let result = read();
     // After `sudo -u` the directory may be inaccessible, and then nothing in it can be needed.

@@ -148,6 +148,16 @@ impl Admin {
         checked.is_ok_and(|checked| checked.health)
     }
 
+    /// Whether the member at this URL is ready, and its text. `None` if it does not respond.
+    pub fn readiness(&self, url: &str) -> Option<(bool, String)> {
+        let asked = block_on(async {
+            Ok::<_, Exit>(
+                endpoint::readiness(&self.invocation().settings().await?, url, "/readyz").await,
+            )
+        });
+        asked.ok()?
+    }
+
     /// Saves a snapshot as `snapshot save` does.
     pub fn save_snapshot(&self, path: &Path) -> Result<(), AdminError> {
         let mut call = self.invocation();

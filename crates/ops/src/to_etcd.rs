@@ -308,7 +308,7 @@ async fn check_cluster(mut call: Invocation, version: &str, report: &mut Report)
         Err(error) => {
             report.obstacles.push(format!(
                 "the limits and the size are unknown: {}. The check needs a quorum, and with \
-                 authentication --user=root",
+                 authentication --user=root, or root's certificate in --cert and --key",
                 error.reason()
             ));
             return Ok(());

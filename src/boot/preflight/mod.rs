@@ -6,9 +6,11 @@
 //! | a snapshot of the running etcd | `source.rs` |
 //! | the other members' lists and hashes | `peers.rs` |
 //! | HTTP/2 on the way to them | `http2.rs` |
+//! | this member's stopped database against the others | `own_data.rs` |
 //! | all of them, as the readiness of a pod in a rolling update | `rollout.rs` |
 
 pub mod http2;
+pub mod own_data;
 pub mod peers;
 pub mod rollout;
 pub mod source;
@@ -62,6 +64,11 @@ pub enum CheckError {
          member first, because a takeover could copy its data to the others"
     )]
     HashesDiffer { revision: i64, hashes: String },
+    #[error(
+        "this member and another had different data, as {} records. It is not converted until a \
+         quorum has its hash. Replace it with an empty member", .0.display()
+    )]
+    HasDiffered(PathBuf),
     #[error(
         "a proxy at {0} does not pass HTTP/2 through, which rusd's peers need. Make it forward TCP"
     )]

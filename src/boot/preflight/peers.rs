@@ -4,7 +4,7 @@
 use super::{CheckError, http2};
 use futures::future::join_all;
 use rusd_config::Config;
-use rusd_etcdfiles::bolt::read::Database;
+
 use rusd_identity::InitialMember;
 use rusd_identity::remote::{self, RemoteCluster};
 use rusd_migration::takeover::Survey;
@@ -14,6 +14,9 @@ use serde_json::Value;
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
 
+pub(super) const HASH_PATH: &str = "/members/hashkv";
+/// A waiting rusd has its hashes here. At etcd's path, etcd's own checks would use them for alarms.
+pub(super) const STOPPED_HASH_PATH: &str = "/members/stopped-hashkv";
 /// For requests that take a member no work.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 /// A member that takes longer for a read is not healthy.
@@ -104,8 +107,7 @@ pub async fn check_health(
 ) -> Result<Vec<InitialMember>, CheckError> {
     let others = survey.stored.founders.iter().filter(|it| it.id != survey.stored.member_id);
     let views = join_all(others.map(|member| async move {
-        let viewed = timeout(HEALTH_TIMEOUT, view(dialer, member)).await;
-        let (_, view) = viewed.map_err(|_| unseen(member, &"no response in time"))??;
+        let view = quick_view(dialer, member).await?;
         compare_lists(survey, member, &view)?;
         Ok(view.protocol.is_none().then(|| member.clone()))
     }));
@@ -126,31 +128,16 @@ pub async fn check_health(
     Ok(etcds)
 }
 
-/// Compares this member's stopped `database` with a running member that has the same hash as the
-/// others. That is impossible, and skipped, once the cluster has compacted since the stop.
-pub async fn compare_own_hash(
+/// The member list of a member that responds quickly.
+pub async fn quick_view(
     dialer: &Dialer,
-    database: &Database,
     member: &InitialMember,
-) -> Result<(), CheckError> {
-    let database = database.clone();
-    let hashing = tokio::task::spawn_blocking(move || rusd_backup::hash::of_database(&database, 0));
-    let hashed = hashing.await.map_err(std::io::Error::other)?;
-    let (own, revision, compact_revision) = hashed.map_err(std::io::Error::other)?;
-    // A database that was never compacted has 0 or -1.
-    let is_comparable = |theirs: Hash| theirs.compact_revision.max(0) == compact_revision.max(0);
-    if revision <= compact_revision || !is_comparable(hash(dialer, member, 0).await?) {
-        return Ok(());
-    }
-    let theirs = hash(dialer, member, revision).await?;
-    if !is_comparable(theirs) || theirs.hash == i64::from(own) {
-        return Ok(());
-    }
-    let hashes = format!("this member has hash {own}, {} has hash {}", label(member), theirs.hash);
-    Err(CheckError::HashesDiffer { revision, hashes })
+) -> Result<RemoteCluster, CheckError> {
+    let viewed = timeout(HEALTH_TIMEOUT, view(dialer, member)).await;
+    Ok(viewed.map_err(|_| unseen(member, &"no response in time"))??.1)
 }
 
-fn label(member: &InitialMember) -> String {
+pub(super) fn label(member: &InitialMember) -> String {
     let name = if member.name.is_empty() { "unstarted" } else { &member.name };
     format!("{:x} ({name})", member.id)
 }
@@ -176,7 +163,7 @@ async fn view<'a>(
 }
 
 /// etcd 3.5 does not read its members from the database, so that may be wrong unnoticed.
-fn compare_lists(
+pub(super) fn compare_lists(
     survey: &Survey,
     member: &InitialMember,
     view: &RemoteCluster,
@@ -204,15 +191,15 @@ fn compare_lists(
 }
 
 #[derive(Clone, Copy)]
-struct Hash {
-    hash: i64,
-    compact_revision: i64,
-    newest_revision: i64,
+pub(super) struct Hash {
+    pub hash: i64,
+    pub compact_revision: i64,
+    pub newest_revision: i64,
 }
 
 /// Returns the revision at which all hashes are equal. It is the newest of any member, so that one
 /// that lacks the last writes does not pass. A hash delays a member, so they are asked in turn.
-async fn compare_hashes(dialer: &Dialer, etcds: &[InitialMember]) -> Result<i64, CheckError> {
+pub async fn compare_hashes(dialer: &Dialer, etcds: &[InitialMember]) -> Result<i64, CheckError> {
     let mut hashes = Vec::new();
     for member in etcds {
         hashes.push(hash(dialer, member, 0).await?);
@@ -240,9 +227,18 @@ async fn compare_hashes(dialer: &Dialer, etcds: &[InitialMember]) -> Result<i64,
 
 /// Revision 0 is the newest.
 async fn hash(dialer: &Dialer, member: &InitialMember, revision: i64) -> Result<Hash, CheckError> {
+    hash_from(dialer, member, HASH_PATH, revision).await
+}
+
+pub(super) async fn hash_from(
+    dialer: &Dialer,
+    member: &InitialMember,
+    path: &str,
+    revision: i64,
+) -> Result<Hash, CheckError> {
     let fetch = || {
         let body = format!("{{\"revision\":{revision}}}").into();
-        etcd::get(dialer, &member.peer_urls, "/members/hashkv", body, HASH_TIMEOUT)
+        etcd::get(dialer, &member.peer_urls, path, body, HASH_TIMEOUT)
     };
     let mut page = fetch().await;
     if matches!(&page, Err(PageError::Status(_, text)) if text.contains("future revision")) {

@@ -7,18 +7,19 @@
 //! | check | when |
 //! |---|---|
 //! | etcd's data and log are imported | before the wait |
-//! | tokens, disk space, HTTP/2 to the peers, equal hashes | before each change to ready |
+//! | tokens, disk space and its own data; only then does it count | once |
+//! | HTTP/2 to the peers, equal hashes of the etcd members | before each change to ready |
 //! | all members respond with the same list, and etcd serves reads | every second |
 //!
 //! While a check fails, the member is not ready and the rollout stops. Nothing is converted before
 //! the wait ends, so etcd can return.
 
+use super::own_data::OwnData;
 use super::{CheckError, peers};
 use crate::boot::startup_progress::StartupProgress;
 use rusd_config::Config;
-use rusd_etcdfiles::bolt::read::Database;
 use rusd_frontend::http::startup::{Rollout, Startup};
-use rusd_migration::takeover::{Survey, TakeOver};
+use rusd_migration::takeover::{Survey, TakeOver, TakeOverError};
 use rusd_server::access::Tokens;
 use rusd_transport::Dialer;
 use std::error::Error;
@@ -30,19 +31,34 @@ const HEALTH_INTERVAL: Duration = Duration::from_secs(1);
 /// The delay after a failure of the others doubles up to this, because a hash is work for etcd.
 const MAX_RETRY_DELAY: Duration = Duration::from_secs(30);
 
-/// Keeps the member's readiness current until it is dropped. `database` is etcd's, and locked.
+/// Makes the member's own checks, and then keeps its readiness current until it is dropped. It
+/// returns only if the member turns out to be removed.
 pub async fn report_readiness(
     config: &Config,
     dialer: &Dialer,
-    (survey, database): (Survey, Database),
+    (survey, own): (Survey, &OwnData),
     progress: &StartupProgress,
-) -> ! {
+) -> TakeOverError {
     let probes = &progress.probes;
     let _end = EndOfWait(probes);
     let pause = |error: &dyn Error| {
         let reason = "the rollout must not go on, and etcd can still start on this data dir";
         progress.bootstrap_wait(Some(format!("{reason}: {error}")));
     };
+    let mut delay = HEALTH_INTERVAL;
+    while let Err(error) = check_own(config, dialer, &survey, own).await {
+        pause(&*error);
+        match error.downcast_ref() {
+            Some(CheckError::TakeOver(TakeOverError::Removed)) => return TakeOverError::Removed,
+            // The cluster may be down until this passes.
+            Some(CheckError::Unseen { .. }) => sleep(HEALTH_INTERVAL / 4).await,
+            _ => {
+                sleep(delay).await;
+                delay = (delay * 2).min(MAX_RETRY_DELAY);
+            }
+        }
+    }
+    own.passed.cancel();
     // With exactly half of the voters, neither program serves until the rollout goes on. With fewer
     // on etcd, the wait is about to end, or says itself why not.
     let voters = survey.voters.len();
@@ -61,18 +77,14 @@ pub async fn report_readiness(
             }
         };
         let check = async {
-            Tokens::new(&config.auth_token, config.auth_token_ttl)?;
-            TakeOver::new(config).check_room(&survey)?;
-            if let Some(etcd) = etcds.first().filter(|_| 2 * etcds.len() > voters) {
+            if 2 * etcds.len() > voters {
                 peers::check(config, dialer, &survey).await?;
-                peers::compare_own_hash(dialer, &database, etcd).await?;
             }
             // Hashes may take minutes.
-            peers::check_health(dialer, &survey).await?;
-            Ok::<_, Box<dyn Error + Send + Sync>>(())
+            peers::check_health(dialer, &survey).await
         };
         if let Err(error) = check.await {
-            pause(&*error);
+            pause(&error);
             sleep(delay).await;
             delay = (delay * 2).min(MAX_RETRY_DELAY);
             continue;
@@ -89,6 +101,17 @@ pub async fn report_readiness(
             pause(&error);
         }
     }
+}
+
+async fn check_own(
+    config: &Config,
+    dialer: &Dialer,
+    survey: &Survey,
+    own: &OwnData,
+) -> Result<(), Box<dyn Error + Send + Sync>> {
+    Tokens::new(&config.auth_token, config.auth_token_ttl)?;
+    TakeOver::new(config).check_room(survey)?;
+    Ok(own.check(config, dialer, survey).await?)
 }
 
 /// Returns without an error if a quorum has left etcd.

@@ -283,3 +283,33 @@ async fn peer_urls_serve_no_clients() {
         assert!(read.is_err(), "{program:?}: {read:?}");
     }
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn roots_password_closes_a_new_cluster_but_not_one_in_use() {
+    let variables = [DROP_IN, ("ETCD_ROOT_PASSWORD", "only-for-root")];
+    let variables = variables.map(|(name, value)| (name.to_owned(), value.to_owned()));
+    let mut new = Cluster::prepare(3, &[]);
+    new.members.iter_mut().for_each(|member| member.environment = variables.to_vec());
+    new.start_all();
+    let refusals = (0..3).map(|member| {
+        let client = Client::long_timeout(&new.members[member].client_url());
+        async move {
+            eventually("a refusal", || async {
+                let error = client.put("key", "value").await.expect_err("it is never open");
+                error.message().contains("user name is empty").then_some(())
+            })
+            .await;
+        }
+    });
+    futures::future::join_all(refusals).await;
+    let endpoint = format!("--endpoints={}", new.members[0].client_url());
+    run_tool(tool("etcdctl"), &[&endpoint, "--user=root:only-for-root", "put", "key", "value"]);
+    assert!(!new.log(0).contains("only-for-root"));
+
+    let mut used = running(1, &tool("etcd")).await;
+    used.terminate(0).await;
+    (used.members[0].binary, used.members[0].environment) = (rusd(), variables.into());
+    used.start(0);
+    assert_serves(&mut used, 0).await;
+    assert!(used.log(0).contains("stays open to anyone"));
+}

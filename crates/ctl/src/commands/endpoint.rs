@@ -1,7 +1,7 @@
 //! Per-endpoint commands: `endpoint health`, `endpoint status`, `endpoint hashkv`, `defrag`.
 
 use crate::Invocation;
-use crate::client::{Client, PERMISSION_DENIED, RpcError, client, client_of, method};
+use crate::client::{Client, PERMISSION_DENIED, RpcError, client, client_of, connector, method};
 use crate::exit::{Exit, FAILED, Outcome, fail};
 use crate::log;
 use crate::pb::{
@@ -12,9 +12,10 @@ use crate::print::{Fields, Format, OutputBuffer, Printer, stderr_line, stdout, t
 use crate::settings::Settings;
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
+use rusd_client::http1;
 use rusd_gocompat::{format_duration, format_size};
 use serde::Serialize;
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout};
 
 /// The key that the health check reads. It need not exist.
 const HEALTH_KEY: &[u8] = b"health";
@@ -77,6 +78,8 @@ pub struct Health {
     endpoint: String,
     pub health: bool,
     took: String,
+    #[serde(skip)]
+    is_waiting: bool,
     #[serde(skip_serializing_if = "String::is_empty")]
     error: String,
 }
@@ -84,14 +87,31 @@ pub struct Health {
 pub async fn health(mut call: Invocation) -> Outcome {
     let settings = call.settings().await?;
     let endpoints = endpoints(&call, &settings).await?;
-    let checks: FuturesUnordered<_> = endpoints
-        .iter()
-        .map(|endpoint| health_of(&settings, endpoint, log::ENDPOINT_CLIENT))
-        .collect();
+    // In the image with a shell, this command is the readiness probe of many charts.
+    let is_in_pod = matches!(
+        &call.variable("ETCD_RUSD_DROP_IN").to_ascii_lowercase()[..],
+        b"true" | b"t" | b"1"
+    );
+    let check = async |endpoint: &String| {
+        let waiting = async {
+            is_in_pod.then_some(())?;
+            health_in_rollout(&settings, endpoint).await
+        };
+        match waiting.await {
+            Some(health) => Ok(health),
+            None => health_of(&settings, endpoint, log::ENDPOINT_CLIENT).await,
+        }
+    };
+    let checks: FuturesUnordered<_> = endpoints.iter().map(check).collect();
     let found: Vec<Health> =
         checks.collect::<Vec<_>>().await.into_iter().collect::<Outcome<_>>()?;
     let simple = |text: &mut OutputBuffer, one: &Health| {
-        if one.error.is_empty() {
+        if one.is_waiting {
+            text.line(format!(
+                "{} is healthy: it waits for the next member of a migration",
+                one.endpoint
+            ));
+        } else if one.error.is_empty() {
             text.line(format!(
                 "{} is healthy: successfully committed proposal: took = {}",
                 one.endpoint, one.took
@@ -128,6 +148,31 @@ pub async fn health(mut call: Invocation) -> Outcome {
     }
 }
 
+/// Whether a page for probes has the status 200, and its text. `None` if there is no response.
+pub async fn readiness(settings: &Settings, endpoint: &str, path: &str) -> Option<(bool, String)> {
+    let request = async {
+        let mut stream = connector(settings).ok()?.dial_http(endpoint).await.ok()?;
+        http1::get(&mut stream, "localhost", path, http1::MAX_PAGE_BYTES).await.ok()
+    };
+    let response = timeout(settings.command_timeout, request).await.ok()??;
+    Some((response.status().is_success(), String::from_utf8_lossy(response.body()).trim().into()))
+}
+
+/// The health of a member that lets a rolling migration go on. It serves no gRPC yet.
+async fn health_in_rollout(settings: &Settings, endpoint: &str) -> Option<Health> {
+    let start = Instant::now();
+    let asked = timeout(settings.dial_timeout, readiness(settings, endpoint, "/readyz/rollout"));
+    asked.await.ok()?.filter(|(is_ready, text)| *is_ready && text == "may continue")?;
+    let took = format_duration(start.elapsed());
+    Some(Health {
+        endpoint: endpoint.into(),
+        health: true,
+        took,
+        is_waiting: true,
+        error: String::new(),
+    })
+}
+
 /// A member is healthy if it serves a linearizable read and there is no alarm.
 pub async fn health_of(
     settings: &Settings,
@@ -138,6 +183,7 @@ pub async fn health_of(
         endpoint: endpoint.to_owned(),
         health: false,
         took: String::new(),
+        is_waiting: false,
         error,
     };
     let client = match client_of(settings, &[endpoint.to_owned()], logger).await {

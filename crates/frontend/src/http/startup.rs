@@ -92,7 +92,9 @@ impl Startup {
             }
             "/livez" | "/livez/serializable_read" => (StatusCode::OK, "ok\n".into()),
             "/readyz" if may_continue => (StatusCode::OK, "ok\n".into()),
-            "/readyz" => (StatusCode::SERVICE_UNAVAILABLE, self.readyz()),
+            // For `etcdctl endpoint health`. A member that serves has no such page.
+            "/readyz/rollout" if may_continue => (StatusCode::OK, "may continue\n".into()),
+            "/readyz" | "/readyz/rollout" => (StatusCode::SERVICE_UNAVAILABLE, self.readyz()),
             // The liveness probe of older charts. Other forms of `/health` wait for the member,
             // since scripts use them to do just that.
             "/health" if may_continue || has("serializable=true") => {

@@ -87,7 +87,10 @@ pub enum TakeOverError {
          appeared since. Move away the unwanted one, most likely the second", new.display(), member.display()
     )]
     Two { member: PathBuf, new: PathBuf },
-    #[error("the member has been permanently removed from the cluster")]
+    #[error(
+        "the member has been permanently removed from the cluster. If a preStop hook did that, run \
+         `kubectl rollout undo`, and remove the hook before you migrate"
+    )]
     Removed,
     #[error("the log belongs to member {0:x}, which is not in the database")]
     Unknown(u64),

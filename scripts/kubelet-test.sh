@@ -1,0 +1,48 @@
+#!/usr/bin/env bash
+# Runs docs/statefulsets.md under a real kubelet, with a writer that counts lost writes.
+#
+# kubelet-test.sh [--chart FOLDER] [--members N] [--auth] [--tls] [--megabytes N] [--set VALUE] [SCENARIO...]
+#
+# packaging/test/kubelet/scenarios.py describes the scenarios. FOLDER is a chart with the values of
+# Bitnami's; the default is a small one of our own. The binary under test is RUSD_BIN.
+#
+# Needs root, mmdebstrap, and these on PATH: containerd, runc, helm, kubectl, kubelet and the three
+# programs of the control plane. CNI is the folder of the network plugins (/usr/lib/cni). The node
+# has no link to the host's network, and cannot change the kernel's settings. It ends with this script.
+set -euo pipefail
+cd "$(dirname "${BASH_SOURCE[0]}")/.."
+here=packaging/test/kubelet
+for program in containerd runc helm kubectl kubelet kube-{apiserver,controller-manager,scheduler} mmdebstrap; do
+    command -v $program >/dev/null || { echo "$0: $program is not installed" >&2; exit 2; }
+done
+[ "$(id -u)" = 0 ] || { echo "$0: needs root" >&2; exit 2; }
+work=$(mktemp -d) groups=()
+clean_up() {
+    [ ${#groups[@]} = 0 ] || find "${groups[@]}" -depth -type d -exec rmdir {} + || true
+    if [ -n "${KEEP:-}" ]; then echo "kept $work"; else rm -rf --one-file-system "$work"; fi
+}
+trap clean_up EXIT
+
+arch=$(dpkg --print-architecture)
+shell=${XDG_CACHE_HOME:-$HOME/.cache}/rusd-shell-$(sha256sum <packaging/shell.sh | cut -c-8)
+[ -d "$shell" ] || { packaging/shell.sh "$work/shell" "$arch" && mkdir -p "${shell%/*}" && mv "$work/shell" "$shell"; }
+mkdir "$work/shells" && cp -a "$shell" "$work/shells/$arch"
+image() { SOURCE_DATE_EPOCH=1 SHELLS=$work/shells IMAGE=localhost/$1 packaging/image.sh "$work/images/$1" "$arch=$2"; }
+strip -o "$work/rusd" "${RUSD_BIN:-target/release/rusd}"
+image rusd "$work/rusd"
+install -D -t "$work/shells/$arch/opt/etcd" tools/bin/etcd tools/bin/etcdctl
+image etcd $here/stand-in.sh
+
+# The node gets a cgroup below each of ours, so our limits still apply to it.
+while IFS=: read -r _ controller path; do
+    parent=/sys/fs/cgroup/${controller#name=}${path%/}
+    [ -e "$parent/cgroup.procs" ] || continue
+    mkdir "$parent/rusd-node-$$" && groups+=("$parent/rusd-node-$$")
+    [ "$controller" != cpuset ] || cp "$parent"/cpuset.{cpus,mems} "${groups[-1]}"
+done </proc/self/cgroup
+(
+    for group in "${groups[@]}"; do echo $BASHPID >"$group/cgroup.procs"; done
+    exec unshare --net --mount --pid --ipc --uts --cgroup --kill-child --mount-proc \
+        env -i PATH="$PATH" HOME="$work" CNI="${CNI:-/usr/lib/cni}" TAG="$(scripts/package-version.sh)-shell" \
+        bash -c 'python3 -uB "$@"; exit' init "${DRIVER:-$here/scenarios.py}" "$@"
+)

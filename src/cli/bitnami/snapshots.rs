@@ -1,0 +1,117 @@
+//! The snapshots of `disasterRecovery` and `startFromSnapshot`.
+
+use super::{Outcome, Variables, say};
+use crate::cli::pod_snapshots::rusd;
+use rusd_storage::engine::sync_directory;
+use std::path::{Path, PathBuf};
+use std::{fs, io};
+
+/// The chart tells its job neither the number of members nor their port.
+const PODS_MAX: usize = 9;
+const CLIENT_PORT: u16 = 2379;
+/// Beside the periodic snapshots. It names the initial snapshot that they are newer than.
+const STARTED_FILE: &str = ".started-from";
+
+fn directory(variables: &Variables) -> &Path {
+    Path::new(
+        Some(variables.text("ETCD_SNAPSHOTS_DIR"))
+            .filter(|it| !it.is_empty())
+            .unwrap_or("/snapshots"),
+    )
+}
+
+/// The periodic snapshots, oldest first. Their names are `db-` and a time.
+fn list(directory: &Path) -> Outcome<Vec<PathBuf>> {
+    let is_periodic = |name: &str| {
+        let time = name.strip_prefix("db-20").filter(|time| time.contains('_'));
+        time.is_some_and(|time| time.bytes().all(|it| it.is_ascii_digit() || b"-_".contains(&it)))
+    };
+    let mut paths = fs::read_dir(directory)
+        .and_then(|all| all.map(|entry| Ok(entry?.path())).collect::<io::Result<Vec<_>>>())
+        .map_err(|error| {
+            format!("failed to list the snapshots in {}: {error}", directory.display())
+        })?;
+    paths.retain(|path| path.file_name().and_then(|it| it.to_str()).is_some_and(is_periodic));
+    paths.sort();
+    Ok(paths)
+}
+
+/// Saves a snapshot of a member that has a quorum. Old ones are deleted only once it is verified.
+pub fn save(variables: &Variables) -> Outcome {
+    let kept = variables.number("ETCD_SNAPSHOT_HISTORY_LIMIT", 1)?.max(1) as usize;
+    let scheme = if variables.has_tls() { "https" } else { "http" };
+    let (set, domain) = (variables.text("MY_STS_NAME"), variables.text("ETCD_CLUSTER_DOMAIN"));
+    let directory = directory(variables);
+    fs::create_dir_all(directory)?;
+    let path = directory.join(chrono::Utc::now().format("db-%F_%H-%M-%S").to_string());
+    let unverified = path.with_extension("unverified");
+    let save_from = |url: String| -> Outcome {
+        let member = variables.admin(&[url])?;
+        member.members()?;
+        member.save_snapshot(&unverified)?;
+        rusd(&["snapshot", "check", &unverified.to_string_lossy()])?;
+        fs::rename(&unverified, &path)?;
+        Ok(sync_directory(directory)?)
+    };
+    let is_saved = (0..PODS_MAX).any(|ordinal| {
+        let saved = save_from(format!("{scheme}://{set}-{ordinal}.{domain}:{CLIENT_PORT}"));
+        let _ = fs::remove_file(&unverified);
+        saved.map_err(|error| say(&format!("no snapshot of {set}-{ordinal}: {error}"))).is_ok()
+    });
+    if !is_saved {
+        return Err("no member gave a snapshot. The old ones are kept".into());
+    }
+    say(&format!("saved {}", path.display()));
+    let older = list(directory)?.into_iter().rev().filter(|other| *other != path);
+    Ok(older.skip(kept - 1).try_for_each(fs::remove_file)?)
+}
+
+/// The snapshot from which a cluster starts if none of its pods has data.
+pub fn choose(variables: &Variables) -> Outcome<Option<PathBuf>> {
+    let directory = directory(variables);
+    let newest =
+        if variables.is_on("ETCD_DISASTER_RECOVERY") { list(directory)?.pop() } else { None };
+    let name = variables.text("ETCD_INIT_SNAPSHOT_FILENAME");
+    let has_started = fs::read_to_string(directory.join(STARTED_FILE)).is_ok_and(|it| it == name);
+    if !variables.is_on("ETCD_START_FROM_SNAPSHOT") || (has_started && newest.is_some()) {
+        return Ok(newest);
+    }
+    Ok(Some(Path::new(variables.text("ETCD_INIT_SNAPSHOTS_DIR")).join(name)))
+}
+
+/// Records that the initial snapshot is used up, so that a disaster does not lead back to it.
+pub fn record_start(variables: &Variables) {
+    let path = directory(variables).join(STARTED_FILE);
+    let name = variables.text("ETCD_INIT_SNAPSHOT_FILENAME");
+    if variables.is_on("ETCD_START_FROM_SNAPSHOT")
+        && variables.is_on("ETCD_DISASTER_RECOVERY")
+        && !fs::read_to_string(&path).is_ok_and(|it| it == name)
+        && let Err(error) = fs::write(&path, name)
+    {
+        say(&format!(
+            "after a disaster, {name} would be restored again: {}: {error}",
+            path.display()
+        ));
+    }
+}
+
+#[test]
+fn a_disaster_leads_to_the_newest_snapshot_since_the_start() {
+    let volume = tempfile::tempdir().expect("a directory");
+    let path = &volume.path().to_string_lossy()[..];
+    let all = [
+        ("ETCD_DISASTER_RECOVERY", "yes"),
+        ("ETCD_SNAPSHOTS_DIR", path),
+        ("ETCD_START_FROM_SNAPSHOT", "yes"),
+        ("ETCD_INIT_SNAPSHOTS_DIR", path),
+        ("ETCD_INIT_SNAPSHOT_FILENAME", "first"),
+    ];
+    let variables = Variables(all.map(|(name, value)| (name.into(), value.into())).into());
+    let newest = "db-2027-01-02_03-04-05";
+    for name in ["db-2027-01-02_03-04", newest, "db-2027-01-03_00-00.part", "db-mine"] {
+        fs::write(volume.path().join(name), "").expect("a file");
+    }
+    assert_eq!(choose(&variables).ok(), Some(Some(volume.path().join("first"))));
+    record_start(&variables);
+    assert_eq!(choose(&variables).ok(), Some(Some(volume.path().join(newest))));
+}
