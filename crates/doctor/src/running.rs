@@ -201,6 +201,11 @@ pub fn connection(config: &Config) -> LocalConnection {
     let chain = served.map(read).unwrap_or_default();
     let hosts = chain.first().map(|leaf| Subject::of(leaf).hosts).unwrap_or_default();
     let mut endpoints = config.advertise_client_urls.clone();
+    // A pod may also advertise its Service, which leads to any member.
+    let is_own = |url: &String| url.contains(&format!("://{}.", config.name));
+    if config.drop_in && endpoints.iter().any(is_own) {
+        endpoints.retain(is_own);
+    }
     for url in config.listen_client_urls.iter().filter_map(|url| dialable(url, &hosts)) {
         if !endpoints.contains(&url) {
             endpoints.push(url);

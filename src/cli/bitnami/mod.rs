@@ -95,6 +95,8 @@ fn continue_as(
 ) -> Outcome {
     let mut command = std::process::Command::new(std::env::current_exe()?);
     command.args(words).envs(variables.for_clients()?);
+    // With `existing`, a new pod could start only once all other new pods are members too.
+    command.env_remove("ETCD_INITIAL_CLUSTER_STATE");
     command.env(join::ENDPOINTS_VARIABLE, endpoints.join(","));
     Err(command.envs(switches.iter().map(|name| (name, "true"))).exec().into())
 }
@@ -104,7 +106,9 @@ fn check_health(variables: &Variables) -> Outcome {
     let config = config(variables, &[])?;
     let url = config.listen_client_urls.first().ok_or("there is no client URL")?;
     let url = url.as_str().replace("0.0.0.0", "127.0.0.1").replace("[::]", "[::1]");
-    let own = variables.admin(&[])?.with("ETCDCTL_INSECURE_SKIP_TLS_VERIFY", "true");
+    let own = variables
+        .admin(std::slice::from_ref(&url))?
+        .with("ETCDCTL_INSECURE_SKIP_TLS_VERIFY", "true");
     match own.readiness(url.trim_end_matches('/')) {
         Some((true, _)) => Ok(()),
         Some((false, text)) => Err(text.into()),

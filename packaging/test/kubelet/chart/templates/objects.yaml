@@ -16,6 +16,7 @@
 {{- if .Values.startFromSnapshot.enabled }}{{ $_ := set $mounts .Values.startFromSnapshot.existingClaim "/init-snapshot" }}{{ end }}
 {{- $env := dict
   "ETCD_NAME" "$(POD)"
+  "ETCD_INITIAL_CLUSTER_STATE" (ternary "existing" "new" (and .Values.removeMemberOnContainerTermination .Release.IsUpgrade))
   "ETCD_DATA_DIR" "/bitnami/etcd/data"
   "ETCD_INITIAL_CLUSTER" (join "," $peers)
   "ETCD_LISTEN_CLIENT_URLS" (print $scheme "://0.0.0.0:2379")
