@@ -115,12 +115,21 @@ fn the_sweep_notices_one_missing_sync_or_early_unlink() {
     };
     let assert_names = |reason: Option<String>, fault: &str| {
         let expected = format!(".segment is damaged: state segment: it is {fault}");
-        assert!(reason.as_ref().is_some_and(|text| text.contains(&expected)), "{reason:?}");
+        assert!(
+            reason.as_ref().is_some_and(|text| text.contains(&expected)),
+            "not {fault}: {reason:?}"
+        );
     };
     assert_eq!(violation(&trace, &trace.ops, Loss::Everything, 0), None);
+    // A commit syncs its segments in any order. It may then unlink one, whose sync nobody misses.
+    let is_needless = |op: &Op| {
+        let Op::Sync(synced) = op else { return false };
+        trace.ops.iter().any(|other| matches!(other, Op::Remove(path) if path == synced))
+    };
     for (kind, fault) in [(Kind::Sync, "truncated"), (Kind::SyncDirectory, "missing")] {
         let mut ops = trace.ops.clone();
-        ops.remove(last(&trace.ops, kind));
+        let needed = ops.iter().rposition(|op| kind_of(op) == Some(kind) && !is_needless(op));
+        ops.remove(needed.expect("it is in the trace"));
         assert_names(violation(&trace, &ops, Loss::Everything, 0), fault);
     }
 
