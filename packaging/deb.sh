@@ -3,7 +3,7 @@
 #
 # deb.sh ARCH PROGRAM DOCS OUT
 #
-# DOCS is a directory with third-party.txt, and the manual in docs/ and html/. Prints the path of the
+# DOCS is a directory with third-party.txt, and any manual in docs/ and html/. Prints the path of the
 # package.
 #
 # The package replaces Debian's etcd-server and etcd-client: same paths, user, unit and settings. A
@@ -39,7 +39,7 @@ install -D -m 644 packaging/deb/rusd.service "$root/lib/systemd/system/rusd.serv
 install -D -m 644 packaging/deb/rusd.default "$root/etc/default/rusd"
 install -D -m 644 packaging/deb/copyright "$doc/copyright"
 install -D -m 644 packaging/deb/lintian-overrides "$root/usr/share/lintian/overrides/rusd"
-cp -r "$docs/docs" "$docs/html" "$doc"
+for manual in "$docs"/{docs,html}; do [ ! -d "$manual" ] || cp -r "$manual" "$doc"; done
 gzip -9n <"$docs/third-party.txt" >"$doc/third-party.txt.gz"
 printf 'rusd (%s) stable; urgency=medium\n\n  * See CHANGELOG.md in the source tree.\n\n -- %s  %s\n' \
     "$version" "$maintainer" "$(date -uR -d "@$SOURCE_DATE_EPOCH")" | gzip -9n >"$doc/changelog.gz"

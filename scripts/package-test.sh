@@ -37,6 +37,7 @@ if [ "${RUSD_ALONE:-}" != yes ]; then
         chroot "$DEBIAN" apt-get -qq --download-only -y install etcd-server etcd-client >/dev/null
         touch "$DEBIAN/ready"
     fi
+    [[ " ${words[*]} " != *" image "* ]] || tools/build.sh grpcurl
     if [[ " ${words[*]} " == *" chart "* ]] && command -v go >/dev/null; then
         kubernetes=$(sed -n 's/.*k8s.io\/kubernetes \(v[0-9.]*\).*/\1/p' tools/k8s/go.mod)
         KUBERNETES=$(cd tools/k8s && go mod download -json "k8s.io/kubernetes@$kubernetes" | sed -n 's/^\t"Dir": "\(.*\)",$/\1/p')
