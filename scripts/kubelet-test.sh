@@ -13,7 +13,7 @@ set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
 here=packaging/test/kubelet
 for program in containerd runc helm kubectl kubelet kube-{apiserver,controller-manager,scheduler} mmdebstrap; do
-    command -v $program >/dev/null || { echo "$0: $program is not installed" >&2; exit 2; }
+    command -v "$program" >/dev/null || { echo "$0: $program is not installed" >&2; exit 2; }
 done
 [ "$(id -u)" = 0 ] || { echo "$0: needs root" >&2; exit 2; }
 work=$(mktemp -d) groups=()

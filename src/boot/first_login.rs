@@ -9,26 +9,42 @@ use rusd_server::requests::principal::Principal;
 use rusd_server::{Error, Server};
 use rusd_storage::auth::ROOT;
 use rusd_storage::command::{self, proposal::Command};
+use rusd_storage::engine::sync_directory;
+use rusd_storage::markers::AGREED_SNAPSHOT;
 use std::time::Duration;
 
 const RETRY_DELAY: Duration = Duration::from_millis(500);
 
-/// Whether authentication is off, and no key was written since the bootstrap or the restore.
+/// Whether authentication is off in a cluster that has never had a key, or that its pods have just
+/// restored.
 pub fn is_due(server: &Server) -> bool {
-    let store = server.state.store();
-    let is_restored =
-        server.state.origin().is_restored() && store.revision() == store.compact_revision();
     server.config.root_login.is_some()
         && !server.state.auth().is_enabled()
-        && (store.revision() <= 1 || is_restored)
+        && (server.state.store().revision() <= 1
+            || server.config.data_dir.join(AGREED_SNAPSHOT).exists())
 }
 
 /// Returns once clients may be served. The member must have caught up.
 pub async fn set_up(api: &Api) {
+    let config = &api.server.config;
+    if let Some(login) = &config.root_login {
+        enable_if_due(api, &login.password).await;
+    }
+    let marker = config.data_dir.join(AGREED_SNAPSHOT);
+    // Once clients write, this pod must not tell others to restore that snapshot.
+    while marker.exists()
+        && let Err(error) =
+            std::fs::remove_file(&marker).and_then(|()| sync_directory(&config.data_dir))
+    {
+        tracing::warn!(%error, "failed to remove {AGREED_SNAPSHOT}");
+        tokio::time::sleep(RETRY_DELAY).await;
+    }
+}
+
+async fn enable_if_due(api: &Api, password: &str) {
     let server = &api.server;
-    let Some(login) = &server.config.root_login else { return };
     while is_due(server) {
-        if let Err(error) = take_step(api, &login.password).await {
+        if let Err(error) = take_step(api, password).await {
             // A rejection means that another member was faster.
             if !matches!(error, Error::Rejected(_)) {
                 tracing::warn!(%error, "failed to enable authentication; no client is served yet");

@@ -443,13 +443,7 @@ fn wait_for_a_peer(config: &Config, members: &[Member], is_added: bool) -> Resul
     let own = &config.advertise_peer_urls;
     let urls = members.iter().flat_map(|member| member.peer_ur_ls.clone());
     let urls = Vec::from_iter(urls.filter(|url| !own.contains(url)));
-    let settings = Settings { check_addresses: false, ..config.security.peers.settings.clone() };
-    // The member generates such certificates when it starts, and reports unusable ones.
-    let connector = Connector::new(&settings).ok();
-    let Some(connector) = connector.filter(|_| config.security.peers.generated.is_none()) else {
-        return Ok(());
-    };
-    let dialer = Dialer::new(Arc::new(connector)).from_address(config.peer_local_address);
+    let Some(dialer) = peer_dialer(config) else { return Ok(()) };
     let is_reserved = |member: &remote::RemoteMember| {
         member.client_urls.is_empty() && member.peer_urls.iter().any(|url| own.contains(url))
     };
@@ -475,6 +469,29 @@ fn wait_for_a_peer(config: &Config, members: &[Member], is_added: bool) -> Resul
         std::thread::sleep(RETRY_DELAY);
     }
     Err(format!("{} was added, but its peers do not list it", config.name))
+}
+
+/// `None` for certificates that the member generates when it starts, or reports as unusable.
+fn peer_dialer(config: &Config) -> Option<Dialer> {
+    let settings = Settings { check_addresses: false, ..config.security.peers.settings.clone() };
+    let connector =
+        Connector::new(&settings).ok().filter(|_| config.security.peers.generated.is_none())?;
+    Some(Dialer::new(Arc::new(connector)).from_address(config.peer_local_address))
+}
+
+/// A member that only waits for its conversion or its bootstrap lists no client URLs.
+pub fn has_served(view: &remote::RemoteCluster) -> bool {
+    view.members.iter().any(|member| !member.client_urls.is_empty())
+}
+
+/// Whether some initial members respond, and all of those wait for their first start. A wrong
+/// guess is harmless, because a bootstrap needs all initial members to be empty.
+fn are_peers_new(config: &Config) -> bool {
+    let Some(dialer) = peer_dialer(config) else { return false };
+    let others = config.initial_cluster.iter().filter(|it| it.0 != config.name);
+    let urls = Vec::from_iter(others.flat_map(|(_, urls)| urls.clone()));
+    let views = Handle::current().block_on(remote::all(&dialer, &urls, CONNECT_TIMEOUT));
+    !views.is_empty() && views.iter().all(|view| view.protocol.is_some() && !has_served(view))
 }
 
 /// Prepares an initial member: empty, or with a point of a continuous backup. If that can't be
@@ -523,6 +540,13 @@ fn find_cluster(config: &Config) -> Option<Vec<Member>> {
             "a restore: it is the only member, and this cluster has run before. Use `rusd \
              stage-restore`, or install the chart again"
         } else if reached.contains(&Reachability::Listening) {
+            // A restore cannot be taken back, so it does not rely on a guess.
+            if !has_run
+                && std::env::var_os(RESTORE_POINT_VARIABLE).is_none()
+                && are_peers_new(config)
+            {
+                return None;
+            }
             if let Ok(members) = cluster().members() {
                 return Some(members);
             }
@@ -615,7 +639,8 @@ fn members_with_retry(names: &BTreeSet<String>) -> Result<Vec<Member>, String> {
         match cluster().listing() {
             Err(message) if Instant::now() > deadline => {
                 return Err(format!(
-                    "failed to list the members, so none can be removed safely: {message}"
+                    "failed to list the members, so none can be removed safely: {message}. To \
+                     start pods that a quorum needs, use `helm upgrade --no-hooks`"
                 ));
             }
             Err(_) => std::thread::sleep(RETRY_DELAY),

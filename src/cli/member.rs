@@ -18,7 +18,7 @@ pub fn run(
     environment: &[(String, String)],
     is_orchestrated: bool,
 ) -> ExitCode {
-    let mut variables = super::bitnami::Variables(environment.to_vec());
+    let mut variables = super::bitnami_variables::Variables(environment.to_vec());
     let root_login = variables.take_for_member();
     match Flags::read(arguments, &variables.0) {
         Ok(flags) => match root_login {

@@ -17,6 +17,7 @@ mod archive;
 mod backup;
 mod banner;
 mod bitnami;
+mod bitnami_variables;
 mod bundle;
 mod certs;
 mod check_takeover;
@@ -102,7 +103,9 @@ pub fn main() -> ExitCode {
         Some("help") if arguments.len() == 1 => help::show(),
         Some(word) if is_subcommand(word) => run(&arguments),
         // The chart names no command, so this is the image's default one.
-        None if bitnami::Variables(environment()).is_from_chart() => bitnami::run_hook("run", &[]),
+        None if bitnami_variables::Variables(environment()).is_from_chart() => {
+            bitnami::run_hook("run", &[])
+        }
         _ => member::run(&arguments, &environment(), false),
     }
 }

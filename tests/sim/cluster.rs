@@ -21,6 +21,8 @@ use std::time::Duration;
 /// A set of seats.
 pub type Seats = BTreeSet<usize>;
 
+/// The seats of the actor `pods`. No world has so many.
+pub const POD_SEATS: [usize; 3] = [55, 56, 57];
 const SUPERVISION_INTERVAL: Duration = Duration::from_millis(200);
 const STATUS_TIMEOUT: Duration = Duration::from_millis(300);
 /// So small that a short run fills, cleans and unlinks segments.
@@ -64,6 +66,8 @@ pub struct Cluster {
     pub cut_links: RefCell<BTreeSet<(usize, usize)>>,
     /// The exit code and the output of the last command on the tool host.
     tool_result: RefCell<Option<(Option<i32>, String)>>,
+    /// The pods that wait for their restart.
+    pub exited_pods: RefCell<Seats>,
     pub reused_leases: ReusedLeases,
     /// Whether a check has seen a write succeed.
     pub has_bootstrapped: Cell<bool>,
@@ -204,6 +208,7 @@ impl Cluster {
             broken_links: RefCell::default(),
             cut_links: RefCell::default(),
             tool_result: RefCell::default(),
+            exited_pods: RefCell::default(),
             reused_leases: ReusedLeases::default(),
             unknown_flags: unknown_flags.split_terminator(',').map(String::from).collect(),
             has_bootstrapped: Cell::new(false),
@@ -293,7 +298,12 @@ impl Cluster {
                 self.tool_result.replace(Some((code, output)));
                 continue;
             }
-            let Some(seat) = self.seats.get(usize::from(host) - 1) else {
+            let number = usize::from(host) - 1;
+            if POD_SEATS.contains(&number) && matches!(code, Some(0 | 1)) {
+                self.exited_pods.borrow_mut().insert(number);
+                continue;
+            }
+            let Some(seat) = self.seats.get(number) else {
                 self.violation(format!("the second cluster has exited, with {code:?}"));
                 continue;
             };

@@ -57,6 +57,7 @@ fn tasks_that_live_as_long_as_a_member_start_in_one_file() {
         "src/boot/signals.rs",
         "src/boot/mod.rs",
         "src/boot/process.rs",
+        "src/boot/waiting_pod.rs",
         // One-off tasks: starting elections, proposing an entry, finishing a ReadIndex batch,
         // querying the status of peers.
         "crates/server/src/consensus/start.rs",

@@ -1,4 +1,4 @@
-"""The scenarios of scripts/kubelet-test.sh. The patch and the values for the way back are read from the guide."""
+"""The scenarios of scripts/kubelet-test.sh. The way back and the recovery are read from the guide."""
 
 import argparse
 import contextlib
@@ -17,8 +17,12 @@ RUSD, ETCD = (f"localhost/{name}:{os.environ['TAG']}" for name in ("rusd", "etcd
 
 
 def from_guide(word):
-    blocks = re.findall(r"```yaml\n(.*?)```", Path("docs/statefulsets.md").read_text(), re.DOTALL)
+    blocks = re.findall(r"```(?:yaml|sh)\n(.*?)```", Path("docs/statefulsets.md").read_text(), re.DOTALL)
     return next(block for block in blocks if word in block).replace("REPOSITORY/etcd:VERSION-shell", RUSD).replace("ETCD_IMAGE", ETCD)
+
+
+def run_from_guide(release, word, folder="."):
+    run("env", "-C", folder, "bash", "-ec", from_guide(word).replace("kubectl", f"kubectl -n {release.namespace}"))
 
 
 def fill(release):
@@ -129,6 +133,12 @@ def snapshots(release):
     release.acknowledged = list(covered)
     with release.step("all volumes lost, counting the snapshot's writes"):
         pass
+    if release.members > 1:
+        lose_volumes(release, range(1, release.members))
+        run_from_guide(release, "salvage")
+        lose_volumes(release, [0])
+        with release.step("most volumes lost, and the last one saved"):
+            pass
     run("helm", "uninstall", "-n", release.namespace, "etcd", "--cascade=foreground", "--no-hooks")
     release.kubectl("delete", "jobs,pvc", "--all")
     node.api(f"/api/v1/namespaces/{release.namespace}/persistentvolumeclaims",

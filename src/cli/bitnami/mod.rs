@@ -12,10 +12,8 @@
 
 mod snapshots;
 mod start;
-mod variables;
 
-pub use variables::Variables;
-
+use super::bitnami_variables::{Outcome, Variables};
 use super::{EXIT_FAILURE, join, print, print_stderr};
 use clap::{Arg, ArgMatches, Command};
 use rusd_config::{Config, Flags};
@@ -23,8 +21,6 @@ use rusd_gocompat::shell_quote;
 use std::os::unix::process::CommandExt;
 use std::process::ExitCode;
 use std::time::Duration;
-
-type Outcome<T = ()> = Result<T, Box<dyn std::error::Error>>;
 
 /// A stopping pod cannot tell a scale-down from a restart. So this many members always stay, or
 /// else the deletion of all pods would leave a single copy of the data.

@@ -9,7 +9,7 @@ use std::{fs, io};
 /// The chart tells its job neither the number of members nor their port.
 const PODS_MAX: usize = 9;
 const CLIENT_PORT: u16 = 2379;
-/// Beside the periodic snapshots. It names the initial snapshot that they are newer than.
+/// Beside the periodic snapshots. It names the initial one, and the last of them before that.
 const STARTED_FILE: &str = ".started-from";
 
 fn directory(variables: &Variables) -> &Path {
@@ -68,25 +68,55 @@ pub fn save(variables: &Variables) -> Outcome {
 
 /// The snapshot from which a cluster starts if none of its pods has data.
 pub fn choose(variables: &Variables) -> Outcome<Option<PathBuf>> {
-    let directory = directory(variables);
-    let newest =
-        if variables.is_on("ETCD_DISASTER_RECOVERY") { list(directory)?.pop() } else { None };
-    let name = variables.text("ETCD_INIT_SNAPSHOT_FILENAME");
-    let has_started = fs::read_to_string(directory.join(STARTED_FILE)).is_ok_and(|it| it == name);
-    if !variables.is_on("ETCD_START_FROM_SNAPSHOT") || (has_started && newest.is_some()) {
+    let newest = newest(variables)?;
+    let is_outdated =
+        recorded(variables).is_some_and(|then| newest.as_ref().is_some_and(|it| *it > then));
+    if !variables.is_on("ETCD_START_FROM_SNAPSHOT") || is_outdated {
         return Ok(newest);
     }
+    let name = variables.text("ETCD_INIT_SNAPSHOT_FILENAME");
     Ok(Some(Path::new(variables.text("ETCD_INIT_SNAPSHOTS_DIR")).join(name)))
 }
 
-/// Records that the initial snapshot is used up, so that a disaster does not lead back to it.
-pub fn record_start(variables: &Variables) {
+fn newest(variables: &Variables) -> Outcome<Option<PathBuf>> {
+    let directory = directory(variables);
+    // The job creates a directory of its own only with its first snapshot.
+    let is_used = variables.is_on("ETCD_DISASTER_RECOVERY") && directory.try_exists()?;
+    Ok(if is_used { list(directory)?.pop() } else { None })
+}
+
+/// A directory further down that has snapshots. The chart tells its `snapshotsDir` only to the job.
+pub fn overlooked(variables: &Variables) -> Option<PathBuf> {
+    fn below(directory: &Path) -> Option<PathBuf> {
+        let entries = fs::read_dir(directory).ok()?.flatten();
+        let mut inner =
+            entries.filter(|it| it.file_type().is_ok_and(|it| it.is_dir())).map(|it| it.path());
+        inner.find_map(|it| if list(&it).ok()?.is_empty() { below(&it) } else { Some(it) })
+    }
+    variables.is_on("ETCD_DISASTER_RECOVERY").then(|| below(directory(variables)))?
+}
+
+/// The periodic snapshot that was the newest when the values first named this initial one.
+fn recorded(variables: &Variables) -> Option<PathBuf> {
+    let text = fs::read_to_string(directory(variables).join(STARTED_FILE)).ok()?;
+    let (name, then) = text.split_once('\n')?;
+    (name == variables.text("ETCD_INIT_SNAPSHOT_FILENAME")).then(|| then.into())
+}
+
+/// Lets later periodic snapshots take precedence over the initial one. In a migration, etcd has
+/// started from that one already, so all of them are later.
+pub fn record_start(variables: &Variables, is_migration: bool) {
     let path = directory(variables).join(STARTED_FILE);
     let name = variables.text("ETCD_INIT_SNAPSHOT_FILENAME");
+    let record = || -> Outcome {
+        let then = newest(variables)?.filter(|_| !is_migration).unwrap_or_default();
+        fs::create_dir_all(directory(variables))?;
+        Ok(fs::write(&path, format!("{name}\n{}", then.display()))?)
+    };
     if variables.is_on("ETCD_START_FROM_SNAPSHOT")
         && variables.is_on("ETCD_DISASTER_RECOVERY")
-        && !fs::read_to_string(&path).is_ok_and(|it| it == name)
-        && let Err(error) = fs::write(&path, name)
+        && recorded(variables).is_none()
+        && let Err(error) = record()
     {
         say(&format!(
             "after a disaster, {name} would be restored again: {}: {error}",
@@ -108,10 +138,12 @@ fn a_disaster_leads_to_the_newest_snapshot_since_the_start() {
     ];
     let variables = Variables(all.map(|(name, value)| (name.into(), value.into())).into());
     let newest = "db-2027-01-02_03-04-05";
-    for name in ["db-2027-01-02_03-04", newest, "db-2027-01-03_00-00.part", "db-mine"] {
+    for name in ["db-2027-01-02_03-04", "db-2027-01-03_00-00.part", "db-mine"] {
         fs::write(volume.path().join(name), "").expect("a file");
     }
+    record_start(&variables, false);
     assert_eq!(choose(&variables).ok(), Some(Some(volume.path().join("first"))));
-    record_start(&variables);
+    fs::write(volume.path().join(newest), "").expect("a file");
+    record_start(&variables, false);
     assert_eq!(choose(&variables).ok(), Some(Some(volume.path().join(newest))));
 }

@@ -90,6 +90,9 @@ pub fn sync_concurrently<T: Sync>(
 }
 
 /// Creates the directory and its missing parents, and makes the new names durable.
+///
+/// # Errors
+/// An I/O error.
 pub fn create_durably(path: &Path) -> io::Result<()> {
     let missing: Vec<&Path> = path
         .ancestors()

@@ -70,7 +70,7 @@ mod writer;
 pub use blocks::{FindMarks, Mark, Piece};
 pub use content::{FrameId, LogEntry, Recovered, RecoveryEvent, Span, StateFrame};
 pub(crate) use copy::BATCH_BYTES as COPY_BATCH_BYTES;
-pub use files::{keep_owner, lock, sync_directory, write_durably, write_synced};
+pub use files::{create_durably, keep_owner, lock, sync_directory, write_durably, write_synced};
 pub use format::lowest_format;
 pub use incoming::IncomingDb;
 pub use metrics::EngineMetrics;

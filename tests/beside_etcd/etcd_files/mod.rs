@@ -23,6 +23,7 @@
 
 mod backup_settings;
 mod backups;
+mod bitnami;
 mod bumped;
 mod damaged;
 pub mod dataset;

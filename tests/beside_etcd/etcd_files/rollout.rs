@@ -11,7 +11,7 @@ use rusd_testkit::writer::Writer;
 use rusd_testkit::{eventually, rusd, tool};
 use std::fs;
 
-async fn running(count: usize) -> Cluster {
+pub async fn running(count: usize) -> Cluster {
     let mut cluster = etcd_cluster(count, &[]);
     cluster.start_all();
     cluster.wait_all().await;
@@ -22,7 +22,7 @@ async fn running(count: usize) -> Cluster {
 }
 
 /// Waits until `/readyz` has this status, and a text in its body.
-async fn probe(cluster: &Cluster, member: usize, status: u16, text: &str) {
+pub async fn probe(cluster: &Cluster, member: usize, status: u16, text: &str) {
     let url = cluster.members[member].client_url();
     eventually(&format!("{status} {text} on m{member}"), || async {
         let (found, body) = http_request(&url, "GET", "/readyz", "").await?;

@@ -12,6 +12,7 @@ mod ledger;
 mod limits;
 mod locks;
 mod overload;
+mod pods;
 mod priorities;
 mod quota;
 mod raises;
@@ -46,6 +47,7 @@ const ACTORS: &[Actor] = &[
     priorities::ACTOR,
     standbys::ACTOR,
     overload::ACTOR,
+    pods::ACTOR,
 ];
 
 #[derive(Clone, Copy, Debug, PartialEq)]

@@ -1,9 +1,10 @@
-//! The variables that the chart sets beyond etcd's own.
+//! The variables that Bitnami's chart sets beyond etcd's own. Hooks and members read them.
 
-use super::Outcome;
 use rusd_config::Login;
 use rusd_ops::admin::Admin;
 use std::fs;
+
+pub type Outcome<T = ()> = Result<T, Box<dyn std::error::Error>>;
 
 /// The hooks read these, so a member must not report them as unknown.
 const SUPPORTED: [&str; 12] = [
@@ -36,15 +37,15 @@ impl Variables {
         self.0.iter().find(|(other, _)| other == name).map(|(_, value)| &value[..])
     }
 
-    pub(super) fn text(&self, name: &str) -> &str {
+    pub fn text(&self, name: &str) -> &str {
         self.get(name).unwrap_or_default()
     }
 
-    pub(super) fn is_on(&self, name: &str) -> bool {
+    pub fn is_on(&self, name: &str) -> bool {
         matches!(&self.text(name).to_lowercase()[..], "yes" | "true" | "t" | "1")
     }
 
-    pub(super) fn number(&self, name: &str, default: u64) -> Outcome<u64> {
+    pub fn number(&self, name: &str, default: u64) -> Outcome<u64> {
         match self.text(name) {
             "" => Ok(default),
             text => {
@@ -74,7 +75,7 @@ impl Variables {
     }
 
     /// Refuses what could leave the cluster less protected than the values say.
-    pub(super) fn check_support(&self) -> Outcome {
+    pub fn check_support(&self) -> Outcome {
         let asks_for_security = |name: &str| {
             name == "ETCD_CONF_FILE"
                 || (name.starts_with("ETCD_CFG_")
@@ -120,12 +121,12 @@ impl Variables {
         Ok(Some(password))
     }
 
-    pub(super) fn has_tls(&self) -> bool {
+    pub fn has_tls(&self) -> bool {
         self.is_on("ETCD_AUTO_TLS") || !self.text("ETCD_CERT_FILE").is_empty()
     }
 
     /// The variables with which etcdctl reaches the members as root. The user's own ones stay.
-    pub(super) fn for_clients(&self) -> Outcome<Vec<(&'static str, String)>> {
+    pub fn for_clients(&self) -> Outcome<Vec<(&'static str, String)>> {
         let mut all = Vec::new();
         if let Some(password) = self.root_password()?.filter(|_| self.get("ETCDCTL_USER").is_none())
         {
@@ -153,7 +154,7 @@ impl Variables {
         Ok(all)
     }
 
-    pub(super) fn admin(&self, endpoints: &[String]) -> Outcome<Admin> {
+    pub fn admin(&self, endpoints: &[String]) -> Outcome<Admin> {
         let admin = Admin::in_pod().with("ETCDCTL_ENDPOINTS", &endpoints.join(","));
         Ok(self.for_clients()?.iter().fold(admin, |admin, (name, value)| admin.with(name, value)))
     }

@@ -1,0 +1,70 @@
+//! The start of a pod under Bitnami's chart, with etcd's data or snapshots.
+
+use crate::etcd_files::platforms::DROP_IN;
+use crate::etcd_files::rollout::{probe, running};
+use crate::etcd_files::round::run_tool;
+use rusd_testkit::cluster::Cluster;
+use rusd_testkit::operator::{id_of, remove_with_retry, retry};
+use rusd_testkit::{eventually, rusd, tool};
+use std::fs;
+
+fn start_pod(cluster: &mut Cluster, member: usize, variables: &[(&str, &str)]) {
+    let pod = &mut cluster.members[member];
+    pod.binary = rusd();
+    pod.prefix = ["sh", "-c", r#"exec "$0" bitnami run "$@""#].map(String::from).into();
+    pod.environment =
+        variables.iter().chain([&DROP_IN]).map(|it| (it.0.into(), it.1.into())).collect();
+    cluster.start(member);
+}
+
+/// Without persistent volumes, the rollout would otherwise delete one copy after the other.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_removed_pod_lets_the_rollout_go_on_only_if_it_has_kept_its_volume() {
+    let mut cluster = running(3).await;
+    let id = id_of(&cluster, 0, 2).await;
+    cluster.terminate(2).await;
+    remove_with_retry(&cluster, 0, id).await;
+    start_pod(&mut cluster, 2, &[]);
+    probe(&cluster, 2, 200, "ok").await;
+    cluster.kill(2);
+    fs::remove_dir_all(&cluster.members[2].data_dir).expect("removed");
+    cluster.start(2);
+    probe(&cluster, 2, 503, "cannot join a cluster that runs etcd").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_snapshot_is_not_overlooked_and_is_closed_only_at_its_restore() {
+    let mut cluster = running(1).await;
+    let endpoint = format!("--endpoints={}", cluster.members[0].client_url());
+    let volume = format!("{}/snapshots", cluster.root().display());
+    let folder = format!("{volume}/production");
+    fs::create_dir_all(&folder).expect("a directory");
+    run_tool(
+        tool("etcdctl"),
+        &[&endpoint, "snapshot", "save", &format!("{folder}/db-2027-01-01_00-00")],
+    );
+    cluster.kill(0);
+    fs::remove_dir_all(&cluster.members[0].data_dir).expect("removed");
+    let variables = |directory| {
+        [
+            ("ETCD_DISASTER_RECOVERY", "yes"),
+            ("ETCD_SNAPSHOTS_DIR", directory),
+            ("ETCD_ROOT_PASSWORD", "secret"),
+        ]
+    };
+    start_pod(&mut cluster, 0, &variables(&volume));
+    eventually("a wait", || async { cluster.log(0).contains("waits for a restore").then_some(()) })
+        .await;
+    assert!(cluster.log(0).contains(&folder));
+
+    cluster.kill(0);
+    start_pod(&mut cluster, 0, &variables(&folder));
+    probe(&cluster, 0, 200, "ok").await;
+    let client = cluster.client(0);
+    let refusal = client.get("key").await.expect_err("it is closed");
+    assert!(refusal.message().contains("user name is empty"), "{refusal}");
+    run_tool(tool("etcdctl"), &[&endpoint, "--user=root:secret", "auth", "disable"]);
+    cluster.terminate(0).await;
+    cluster.start(0);
+    assert!(retry("a read", || client.get("key")).await.is_some());
+}
