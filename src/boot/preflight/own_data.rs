@@ -113,9 +113,10 @@ impl OwnData {
         let file = member_dir(config).join(DIFFERS_FILE);
         let has_differed = file.exists();
         if tally.passes(voters.len(), has_differed) {
-            return Ok(if has_differed {
-                fs::remove_file(file)?
-            });
+            if has_differed {
+                fs::remove_file(file)?;
+            }
+            return Ok(());
         }
         if let Some(error) = difference {
             write_durably(&file, &format!("{error}\n")).map_err(TakeOverError::Store)?;

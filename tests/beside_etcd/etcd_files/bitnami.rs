@@ -53,8 +53,7 @@ async fn a_snapshot_is_not_overlooked_and_is_closed_only_at_its_restore() {
         ]
     };
     start_pod(&mut cluster, 0, &variables(&volume));
-    eventually("a wait", || async { cluster.log(0).contains("waits for a restore").then_some(()) })
-        .await;
+    wait_for_log(&cluster, 0, "waits for a restore").await;
     assert!(cluster.log(0).contains(&folder));
 
     cluster.kill(0);
@@ -67,4 +66,19 @@ async fn a_snapshot_is_not_overlooked_and_is_closed_only_at_its_restore() {
     cluster.terminate(0).await;
     cluster.start(0);
     assert!(retry("a read", || client.get("key")).await.is_some());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_pod_takes_part_once_no_peer_omits_it() {
+    let (mut cluster, mut stale) = (running(3).await, running(1).await);
+    cluster.terminate(2).await;
+    cluster.initial_cluster += &format!(",stale={}", stale.members[0].peer_url());
+    start_pod(&mut cluster, 2, &[]);
+    wait_for_log(&cluster, 2, "does not list this pod").await;
+    stale.kill(0);
+    wait_for_log(&cluster, 2, "etcd can still start").await;
+}
+
+async fn wait_for_log(cluster: &Cluster, member: usize, text: &str) {
+    eventually(text, || async { cluster.log(member).contains(text).then_some(()) }).await;
 }
