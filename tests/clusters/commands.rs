@@ -60,6 +60,24 @@ async fn hosts_that_started_alone_are_reported_as_separate_clusters() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_shared_client_url_does_not_hide_a_member_that_is_down() {
+    let mut cluster = Cluster::prepare(3, &[]);
+    let shared = cluster.members[0].client_url();
+    for member in &mut cluster.members[1..] {
+        member.flags = vec![format!("--advertise-client-urls={},{shared}", member.client_url())];
+    }
+    cluster.start_all();
+    cluster.wait_all().await;
+    cluster.kill(2);
+    let report = rusd_at(&cluster, "status -wjson").stdout;
+    let report: serde_json::Value = serde_json::from_str(&report).expect("JSON");
+    for (number, member) in cluster.members.iter().enumerate() {
+        assert_eq!(report["members"][number]["endpoint"], member.client_url(), "{report:#}");
+    }
+    assert!(report["members"][2]["error"].is_string(), "{report:#}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn failing_backups_are_reported_until_one_succeeds() {
     let mut cluster = Cluster::prepare(1, &["--rusd-backup-interval=1s"]);
     let obstacle = cluster.root().join("file");

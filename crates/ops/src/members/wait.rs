@@ -2,7 +2,7 @@
 
 use super::POLL_INTERVAL;
 use super::change::NOT_READY;
-use crate::status::{Inspector, Listing};
+use crate::status::{Inspector, Listing, own_urls};
 use rusd_client::pb::{Member, MemberPromoteRequest, MemberPromoteResponse};
 use rusd_ctl::client::{Client, http_get, method};
 use rusd_ctl::exit::{FAILED, Outcome, fail};
@@ -148,7 +148,10 @@ impl CatchUpWaiter<'_> {
         let response = Listing::of(self.client, true, Some(Instant::now() + REQUEST_TIMEOUT))
             .await
             .map_err(|failure| failure.to_string())?;
-        Ok(response.members)
+        let members = &response.members;
+        let own =
+            |member: &Member| Member { client_ur_ls: own_urls(member, members), ..member.clone() };
+        Ok(members.iter().map(own).collect())
     }
 
     /// The highest commit index among the other members; `None` if none reports one.

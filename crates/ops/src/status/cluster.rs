@@ -3,7 +3,7 @@
 
 use super::foreign;
 use super::inspector::{Inspector, ProbeResult, Unreachable};
-use super::listing::Listing;
+use super::listing::{Listing, own_urls};
 use super::member::{self, Recheck};
 use futures::future::{self, join_all};
 use futures::stream::{FuturesUnordered, StreamExt};
@@ -63,8 +63,9 @@ async fn probe(
     cluster_id: Option<u64>,
     members: &[pb::Member],
 ) -> (Cluster, Option<Listing>) {
-    let urls: Vec<String> = members.iter().flat_map(|member| member.client_ur_ls.clone()).collect();
-    let inspected = join_all(members.iter().map(|member| inspector.inspect(&member.client_ur_ls)));
+    let own: Vec<Vec<String>> = members.iter().map(|member| own_urls(member, members)).collect();
+    let urls = own.concat();
+    let inspected = join_all(own.iter().map(|urls| inspector.inspect(urls)));
     let (inspected, mut others) = futures::join!(inspected, inspector.inspect_others(&urls));
     let mut cluster = Cluster::default();
     let mut seen: Vec<Result<ProbeResult, Unreachable>> = Vec::new();
@@ -83,7 +84,7 @@ async fn probe(
                          ({}): {}.",
                     member.name,
                     other.endpoint,
-                    member.client_ur_ls.join(", "),
+                    own_urls(member, members).join(", "),
                     silent.why
                 ));
                 Ok(other)

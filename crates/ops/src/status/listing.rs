@@ -49,3 +49,12 @@ impl Listing {
         Ok(listing)
     }
 }
+
+/// The client URLs that lead to this member alone, or all of them if it has no such URL. For
+/// example, a chart lets every member also advertise one Service, where any of them may respond.
+pub fn own_urls(member: &Member, members: &[Member]) -> Vec<String> {
+    let others = || members.iter().filter(|other| other.id != member.id);
+    let mut urls = member.client_ur_ls.clone();
+    urls.retain(|url| others().all(|other| !other.client_ur_ls.contains(url)));
+    if urls.is_empty() { member.client_ur_ls.clone() } else { urls }
+}

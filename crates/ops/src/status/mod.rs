@@ -28,6 +28,7 @@ mod tests;
 pub(crate) use cluster::inspect_cluster;
 pub(crate) use inspector::Inspector;
 pub use listing::Listing;
+pub(crate) use listing::own_urls;
 pub use local::{LocalBackup, LocalConnection};
 use rusd_ctl::Invocation;
 use rusd_ctl::args::{Command, CommandPath, DEFAULT_COMMAND, text};

@@ -1,5 +1,6 @@
 //! Samples all members concurrently, each over its own persistent connection.
 
+use crate::status::own_urls;
 use futures::future::{join_all, join3};
 use rusd_client::pb::inspect::{
     ClientsRequest, ClientsResponse, Prefix, PrefixesRequest, PrefixesResponse,
@@ -226,7 +227,7 @@ impl Observer {
             let is_new = member.name.is_empty();
             return Err(if is_new { "added but never started" } else { "no client URL" }.into());
         }
-        member_client(&self.settings, &member.client_ur_ls)
+        member_client(&self.settings, &own_urls(member, &self.members))
             .await
             .map_err(|failure| failure.reason())
     }
