@@ -66,6 +66,8 @@ impl VoteCell {
 #[derive(Debug, Default)]
 struct Saved {
     vote: Option<Vote>,
+    /// Differs from the vote on disk only in that its candidate has won.
+    deferred_vote: Option<Vote>,
     committed: Option<LogId>,
 }
 
@@ -93,7 +95,7 @@ impl LogStore {
         Self {
             engine,
             vote: Arc::new(cell),
-            saved: Arc::new(Mutex::new(Saved { vote, committed })),
+            saved: Arc::new(Mutex::new(Saved { vote, deferred_vote: None, committed })),
             sole,
             state,
         }
@@ -377,10 +379,18 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     async fn save_vote(&mut self, vote: &Vote) -> Result<(), io::Error> {
         let vote = *vote;
         // A member that returns to an earlier term could vote twice in it.
-        let term = self.saved.lock().vote.map_or(0, |saved| saved.leader_id.term);
+        let saved = self.saved.lock().vote;
+        let term = saved.map_or(0, |saved| saved.leader_id.term);
         assert!(vote.leader_id.term >= term || self.engine.any_order(), "{vote} after term {term}");
         self.vote.set(vote);
-        durable(|done| self.engine.save_vote(encode_vote(&vote), done)).await?;
+        // Raft must remember the term and the candidate, but not that the candidate has won. So
+        // that fact is written with the next entries. Otherwise each failover would wait for two
+        // more syncs: the leader's, and then a follower's.
+        let is_deferred = saved.is_some_and(|saved| saved.leader_id == vote.leader_id);
+        self.saved.lock().deferred_vote = is_deferred.then_some(vote);
+        if !is_deferred {
+            durable(|done| self.engine.save_vote(encode_vote(&vote), done)).await?;
+        }
         self.saved.lock().vote = Some(vote);
         Ok(())
     }
@@ -418,6 +428,11 @@ impl RaftLogStorage<TypeConfig> for LogStore {
             entries,
             Box::new(move |result| callback.io_completed(result.map_err(io::Error::from))),
         );
+        let deferred = self.saved.lock().deferred_vote.take();
+        if let Some(vote) = deferred {
+            // A failed write takes the whole store out of service.
+            self.engine.save_vote(encode_vote(&vote), Box::new(drop));
+        }
         Ok(())
     }
 

@@ -4,7 +4,7 @@
 use futures::{FutureExt, StreamExt};
 use openraft::RaftSnapshotBuilder;
 use openraft::entry::RaftEntry;
-use openraft::storage::{RaftLogStorage, RaftStateMachine};
+use openraft::storage::{RaftLogReader, RaftLogStorage, RaftLogStorageExt, RaftStateMachine};
 use openraft::testing::log::{StoreBuilder, Suite};
 use prost::Message;
 use rusd_storage::command::{ApplyResult, Proposal, Put, proposal::Command};
@@ -82,6 +82,31 @@ fn all(opened: &OpenedStore) -> rusd_storage::RangeResult {
         ..Default::default()
     };
     opened.state.store().range(&range).expect("readable")
+}
+
+#[tokio::test]
+async fn a_vote_is_written_at_once_and_its_victory_with_the_next_entries() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let (cast, won) = (Vote::new, Vote::new_committed);
+    for (votes, append, stored) in [
+        (vec![cast(2, 7), won(2, 7)], None, cast(2, 7)),
+        (vec![won(2, 7)], Some(0), won(2, 7)),
+        (vec![cast(3, 7), won(3, 8)], None, won(3, 8)),
+        (vec![won(4, 8)], None, won(4, 8)),
+        (vec![cast(5, 7), won(5, 7), won(6, 8)], Some(1), won(6, 8)),
+    ] {
+        let mut store = opened(directory.path()).expect("a store");
+        for vote in &votes {
+            store.log_store.save_vote(vote).await.expect("saved");
+            assert_eq!(store.log_store.read_vote().await.expect("read"), Some(*vote));
+        }
+        if let Some(index) = append {
+            store.log_store.blocking_append([put(index, "key", "value")]).await.expect("appended");
+        }
+        drop(store);
+        let mut store = opened(directory.path()).expect("reopened");
+        assert_eq!(store.log_store.read_vote().await.expect("read"), Some(stored), "{votes:?}");
+    }
 }
 
 #[tokio::test]
