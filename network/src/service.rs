@@ -527,7 +527,12 @@ impl RaftInternal for Service {
         let held = self.0.partial.progress().as_ref().map(codec::progress_to);
         let applied =
             self.0.raft.metrics().borrow_watched().last_applied.as_ref().map(codec::log_id_to);
-        Ok(Response::new(pb::SnapshotProgressResponse { held, applied, accepts_compressed: true }))
+        Ok(Response::new(pb::SnapshotProgressResponse {
+            held,
+            applied,
+            accepts_compressed: true,
+            accepts_packed: true,
+        }))
     }
 
     async fn transfer_leader(
@@ -687,8 +692,10 @@ impl RaftInternal for Service {
         request: Request<pb::FetchStateRequest>,
     ) -> Result<Response<Self::FetchStateStream>, Status> {
         self.0.admit_joined(&request)?;
-        let state = self.0.local.donate(request.into_inner().min_index).await;
-        let state = state.ok_or_else(|| fatal("the donor's state is damaged or too old"))?;
+        let pb::FetchStateRequest { min_index, accepts_packed } = request.into_inner();
+        let state = self.0.local.donate(min_index).await;
+        let mut state = state.ok_or_else(|| fatal("the donor's state is damaged or too old"))?;
+        state.pack_frames(accepts_packed);
         Ok(Response::new(transfer::donate(state)))
     }
 

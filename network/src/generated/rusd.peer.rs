@@ -196,6 +196,8 @@ pub struct SnapshotProgressResponse {
     pub applied: ::core::option::Option<::rusd_storage::command::state::LogPosition>,
     #[prost(bool, tag = "3")]
     pub accepts_compressed: bool,
+    #[prost(bool, tag = "4")]
+    pub accepts_packed: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct SnapshotChunk {
@@ -505,6 +507,8 @@ pub struct DiskSpace {
 pub struct FetchStateRequest {
     #[prost(uint64, tag = "1")]
     pub min_index: u64,
+    #[prost(bool, tag = "2")]
+    pub accepts_packed: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ReadValueRequest {

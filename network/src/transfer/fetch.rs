@@ -1,12 +1,11 @@
 //! State transfer for a repair: the receiver asks, any healthy member sends, and openraft is not
 //! involved. It is not resumed.
 
-use super::receive::{ChunkWriter, blocking, check_free_space};
+use super::receive::{ChunkWriter, blocking, check_free_space, declared_bytes};
 use super::send::{SentCounter, parts};
 use crate::channel::{PeerLinks, TrafficClass};
 use crate::pb::{self, snapshot_part::Part};
 use futures::stream::{self, BoxStream, StreamExt};
-use rusd_storage::compression;
 use rusd_storage::engine::Engine;
 use rusd_storage::progress::ProgressTracker;
 use rusd_storage::transfer::{Outgoing, Received, Receiver, SnapshotPayload};
@@ -44,7 +43,7 @@ pub async fn fetch_state(
 ) -> Result<Box<Received>, Status> {
     let client = links.client(donor, TrafficClass::Snapshot);
     let mut client = client.map_err(|error| Status::unavailable(error.to_string()))?;
-    let request = links.request(donor, pb::FetchStateRequest { min_index });
+    let request = links.request(donor, pb::FetchStateRequest { min_index, accepts_packed: true });
     let mut parts = unless_stalled(client.fetch_state(request)).await??.into_inner();
     let Some(Part::Head(head)) = next(&mut parts).await? else {
         return Err(Status::invalid_argument("a snapshot must begin with its header"));
@@ -57,8 +56,7 @@ pub async fn fetch_state(
     let mut done = 0;
     let transferred = async {
         while let Some(Part::Chunk(chunk)) = next(&mut parts).await? {
-            let plain = compression::plain_len(&chunk.data).filter(|_| chunk.compressed);
-            let bytes = plain.unwrap_or(chunk.data.len()) as u64;
+            let bytes = declared_bytes(&chunk);
             done += bytes;
             progress.reached(done, bytes);
             if !writer.take(chunk).await {

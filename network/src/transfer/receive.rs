@@ -9,7 +9,7 @@ use pb::snapshot_part::Part;
 use rusd_storage::engine::{Engine, MARGIN_BYTES};
 use rusd_storage::progress::ProgressTracker;
 use rusd_storage::raft::types::{LogId, Vote, position};
-use rusd_storage::transfer::Receiver;
+use rusd_storage::transfer::{Receiver, unpacked_len};
 use rusd_storage::{StorageError, compression};
 use std::time::Duration;
 use tokio::sync::mpsc;
@@ -82,8 +82,7 @@ pub async fn receive(
         match part {
             Some(Part::Chunk(chunk)) => {
                 (chunks, bytes) = (chunks + 1, bytes + chunk.data.len() as u64);
-                let declared = compression::plain_len(&chunk.data).filter(|_| chunk.compressed);
-                progress_log.advance(declared.unwrap_or(chunk.data.len()) as u64);
+                progress_log.advance(declared_bytes(&chunk));
                 if !writer.take(chunk).await {
                     break;
                 }
@@ -154,6 +153,12 @@ impl ChunkWriter {
             .await
             .unwrap_or_else(|_| Err(Status::internal("failed to receive the snapshot")))
     }
+}
+
+/// The uncompressed size of a chunk, for reports of progress.
+pub(super) fn declared_bytes(chunk: &pb::SnapshotChunk) -> u64 {
+    let declared = if chunk.compressed { compression::plain_len } else { unpacked_len };
+    declared(&chunk.data).unwrap_or(chunk.data.len()) as u64
 }
 
 fn decode_chunk(chunk: pb::SnapshotChunk) -> Result<Bytes, Status> {

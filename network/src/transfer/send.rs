@@ -12,7 +12,7 @@ use parking_lot::Mutex;
 use pb::snapshot_part::Part;
 use rusd_storage::compression;
 use rusd_storage::raft::types::Vote;
-use rusd_storage::transfer::{Outgoing, Progress, SnapshotGuard, SnapshotPayload};
+use rusd_storage::transfer::{Outgoing, Progress, SnapshotGuard, SnapshotPayload, unpacked_len};
 use rusd_storage::types::LogPosition;
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -115,6 +115,7 @@ async fn resume_or_send(
     let resumed = held.progress.filter(|held| outgoing.resume(held));
     *from = Some(resumed.map_or(0, |held| held.revision));
     head.resumes = resumed.as_ref().map(codec::progress_to);
+    outgoing.pack_frames(held.accepts_packed);
     send_parts(links, target, client, outgoing, head, held.accepts_compressed).await
 }
 
@@ -124,6 +125,7 @@ struct ReceiverState {
     progress: Option<Progress>,
     applied: Option<LogPosition>,
     accepts_compressed: bool,
+    accepts_packed: bool,
 }
 
 /// Queries what the receiver has. An older release lacks this RPC, and counts as having nothing.
@@ -148,6 +150,7 @@ async fn query_progress(
                 progress: response.held.map(codec::progress_from),
                 applied,
                 accepts_compressed: response.accepts_compressed,
+                accepts_packed: response.accepts_packed,
             })
         }
         Err(status) if status.code() == Code::Unimplemented => Ok(ReceiverState::default()),
@@ -295,7 +298,8 @@ fn read_ahead(
 
 fn encode_chunk(plain: Bytes, may_compress: bool) -> pb::SnapshotChunk {
     // Only the image of millions of leases makes a larger chunk.
-    let may_compress = may_compress && plain.len() <= MAX_COMPRESSED_CHUNK_BYTES;
+    let may_compress =
+        may_compress && plain.len() <= MAX_COMPRESSED_CHUNK_BYTES && unpacked_len(&plain).is_none();
     let block = may_compress.then(|| compression::compress(&plain)).flatten();
     let (compressed, data) = (block.is_some(), block.map_or(plain, Bytes::from));
     pb::SnapshotChunk { crc32c: crc32c::crc32c(&data), data, compressed }

@@ -4,7 +4,7 @@ use super::FRAME_BYTES_MAX;
 use super::sections::{self, ALL_REVISIONS, Cut, Extent, FindCuts};
 use crate::compression;
 use bytes::Bytes;
-use std::ops::RangeInclusive;
+use std::ops::{Range, RangeInclusive};
 
 /// How a part is stored.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -116,25 +116,48 @@ pub fn encode_state_body(body: &Bytes, may_compress: bool, find_cuts: FindCuts) 
     vec![StoredPart::encode_state(body.clone(), may_compress, find_cuts)]
 }
 
-/// Compresses a state frame for a segment, in sections. An inner cut makes it a run.
-pub fn encode_segment_body(body: &Bytes, cuts: &[Cut]) -> Vec<StoredPart> {
-    let mut ends: Vec<usize> = (FRAME_BYTES_MAX..body.len()).step_by(FRAME_BYTES_MAX).collect();
+/// The parts of a state frame in a segment, each with its own cuts. An inner cut makes it a run.
+fn segment_layout(body_len: usize, cuts: &[Cut]) -> Vec<(Range<usize>, Vec<Cut>)> {
+    let mut ends: Vec<usize> = (FRAME_BYTES_MAX..body_len).step_by(FRAME_BYTES_MAX).collect();
     let fits = ends.is_empty();
     ends.extend(cuts.iter().find(|cut| fits && cut.is_inner()).map(|cut| cut.offset));
-    let mut parts = Vec::new();
+    let mut layout = Vec::new();
     let mut start = 0;
-    for end in ends.into_iter().chain([body.len()]) {
-        let own: Vec<Cut> = (cuts[cuts.partition_point(|cut| cut.offset <= start)..].iter())
+    for end in ends.into_iter().chain([body_len]) {
+        let own = (cuts[cuts.partition_point(|cut| cut.offset <= start)..].iter())
             .take_while(|cut| cut.offset < end)
-            .map(|cut| Cut { offset: cut.offset - start, ..*cut })
-            .collect();
-        parts.push(StoredPart::compress(body.slice(start..end), &own));
+            .map(|cut| Cut { offset: cut.offset - start, ..*cut });
+        layout.push((start..end, own.collect()));
         start = end;
     }
-    if fits && parts.iter().all(|part| part.codec == Codec::Plain) {
+    layout
+}
+
+/// Compresses a state frame for a segment, in sections.
+pub fn encode_segment_body(body: &Bytes, cuts: &[Cut]) -> Vec<StoredPart> {
+    let parts: Vec<StoredPart> = segment_layout(body.len(), cuts)
+        .into_iter()
+        .map(|(range, cuts)| StoredPart::compress(body.slice(range), &cuts))
+        .collect();
+    if body.len() <= FRAME_BYTES_MAX && parts.iter().all(|part| part.codec == Codec::Plain) {
         return vec![StoredPart::encode(body.clone(), false)];
     }
     parts
+}
+
+/// Whether `parts` divide a body where [`encode_segment_body`] would. Reads rely on that, and a
+/// checksum of the body does not show it.
+pub fn has_segment_layout(parts: &[StoredPart], body_len: usize, cuts: &[Cut]) -> bool {
+    let layout = segment_layout(body_len, cuts);
+    let fits = |(part, (range, cuts)): (&StoredPart, &(Range<usize>, Vec<Cut>))| {
+        part.bytes.len() + part.saved_bytes() == range.len()
+            && match part.codec {
+                Codec::Plain => true,
+                Codec::Lz4 => cuts.is_empty() && part.saved_bytes() > 0,
+                Codec::Sections => sections::has_cuts(&part.bytes, cuts, range.len()),
+            }
+    };
+    parts.len() == layout.len() && parts.iter().zip(&layout).all(fits)
 }
 
 /// Splits a body into its parts; there is at least one.

@@ -10,7 +10,7 @@ use super::headroom::{Headroom, fill_headroom_of_copy};
 use super::location::{FrameLocation, FrameLocations};
 use super::sections::FindCuts;
 use super::segments::Segments;
-use super::{FrameId, Options, Shared, StateFrame};
+use super::{FrameId, Options, PackedBody, Shared, Span, StateFrame};
 use crate::error::StorageError;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -119,6 +119,22 @@ impl IncomingDb {
         let id = self.next_id();
         let (parts, blocks) = self.encode_state(&frame.body, self.compresses, self.cuts);
         self.put(Header::new(FrameKind::State, id, frame.span), &parts, blocks)?;
+        Ok(FrameId(id))
+    }
+
+    /// Like [`Self::put_state`], but it keeps the sender's compression if that suits this Db.
+    pub(crate) fn put_packed(
+        &mut self,
+        span: Span,
+        body: &PackedBody,
+    ) -> Result<FrameId, StorageError> {
+        let segments = self.disk.segments().filter(|_| self.compresses);
+        let Some((segments, parts)) = segments.zip(body.segment_parts(self.cuts)) else {
+            return self.put_state(StateFrame { span, body: body.plain().clone() });
+        };
+        let id = self.next_id();
+        let blocks = segments.map_blocks(parts, body.plain());
+        self.put(Header::new(FrameKind::State, id, span), parts, blocks)?;
         Ok(FrameId(id))
     }
 

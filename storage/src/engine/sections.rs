@@ -126,6 +126,17 @@ pub fn plain_len(stored: &[u8]) -> Option<usize> {
     total_len(&parse(stored)?)
 }
 
+/// Whether the sections are those of a body with this length and these cuts.
+pub fn has_cuts(stored: &[u8], cuts: &[Cut], body_len: usize) -> bool {
+    let end = Cut { offset: body_len, last_revision: i64::MAX };
+    let mut offset = 0_usize;
+    let found = parse(stored).into_iter().flatten().map(|section| {
+        offset = offset.checked_add(section.plain_len()?)?;
+        Some(Cut { offset, last_revision: section.last_revision })
+    });
+    found.eq(cuts.iter().copied().chain([end]).map(Some))
+}
+
 /// The sections that may hold `revisions`, joined; `None` if they are malformed.
 pub fn decode(stored: &[u8], revisions: &RangeInclusive<i64>) -> Option<Vec<u8>> {
     let sections = parse(stored)?;

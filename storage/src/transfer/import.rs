@@ -82,6 +82,6 @@ impl Import {
 
     /// Ends the current unit, and writes the frame if it has at least `at_least` bytes.
     fn end_revision(&mut self, at_least: usize) -> Result<(), StorageError> {
-        end_unit(&mut self.open, at_least).try_for_each(|frame| self.receiver.put(frame))
+        end_unit(&mut self.open, at_least).try_for_each(|frame| self.receiver.put(frame, None))
     }
 }

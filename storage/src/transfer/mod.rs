@@ -5,6 +5,7 @@
 //! | `1` | head: applied position, checksum and image of everything but keys and values |
 //! | `5` | before the head: a leading part of an image that is larger than a message |
 //! | `2` | a state frame with its span: key-value records in revision order |
+//! | `6` | the same, *packed*: its body is compressed as the receiver will store it |
 //! | `4` | before a frame: a leading part of a body that is larger than a message |
 //! | `3` | end: the number of frames and records |
 //!
@@ -31,12 +32,12 @@ pub use progress::{Progress, SnapshotGuard};
 
 use crate::apply::{StateParts, StateRecovery};
 use crate::command::state::Image;
-use crate::engine::{Engine, FRAME_BYTES_MAX, IncomingDb, Span, StateFrame};
+use crate::engine::{Engine, FRAME_BYTES_MAX, IncomingDb, PackedBody, Span, StateFrame};
 use crate::error::StorageError;
 use crate::measure::Stopwatch;
 use crate::mvcc::{Pin, Store};
 use crate::statelog::open::OpenFrame;
-use crate::statelog::{Recovery, StateLog};
+use crate::statelog::{Recovery, StateLog, find_cuts};
 use crate::types::{LogPosition, Record};
 use bytes::{Buf, BufMut, Bytes};
 use prost::Message;
@@ -51,6 +52,7 @@ const FRAME: u8 = 2;
 const END: u8 = 3;
 const FRAME_PART: u8 = 4;
 const HEAD_PART: u8 = 5;
+const PACKED_FRAME: u8 = 6;
 
 /// Bytes of records in one chunk, approximately.
 const CHUNK_BYTES: usize = 256 << 10;
@@ -92,6 +94,7 @@ pub struct Outgoing {
     units: u64,
     size: SnapshotSize,
     is_pruned: bool,
+    packs_frames: bool,
     interruptions: Arc<AtomicU64>,
     ready: VecDeque<StateFrame>,
     /// How many bytes of the image, and later of the first frame in `ready`, were sent.
@@ -138,6 +141,7 @@ impl Outgoing {
             units: 0,
             size,
             is_pruned,
+            packs_frames: false,
             interruptions,
             ready,
             sent: 0,
@@ -168,6 +172,11 @@ impl Outgoing {
         }
     }
 
+    /// Sets whether frames are packed. Older releases do not accept that.
+    pub fn pack_frames(&mut self, is_accepted: bool) {
+        self.packs_frames = is_accepted;
+    }
+
     /// Resumes after the part that a receiver already has. Returns false and changes nothing if
     /// that is not allowed. Call it before the first chunk.
     pub fn resume(&mut self, held: &Progress) -> bool {
@@ -194,7 +203,7 @@ impl Outgoing {
                     self.sent += PART_BYTES;
                     return Ok(Some([&[FRAME_PART], &rest[..PART_BYTES]].concat().into()));
                 }
-                let chunk = frame_chunk(frame, &rest);
+                let chunk = frame_chunk(frame, &rest, self.packs_frames && self.sent == 0);
                 self.ready.pop_front();
                 (self.sent, self.frames) = (0, self.frames + 1);
                 return Ok(Some(chunk));
@@ -279,10 +288,15 @@ fn end_unit(open: &mut OpenFrame, at_least: usize) -> impl Iterator<Item = State
 }
 
 /// The last or only part of a frame's body (`rest`), preceded by the checksum of the whole body.
-fn frame_chunk(frame: &StateFrame, rest: &[u8]) -> Bytes {
+fn frame_chunk(frame: &StateFrame, rest: &Bytes, is_packed: bool) -> Bytes {
     let span = &frame.span;
     let mut chunk = Vec::with_capacity(rest.len() + 64);
-    chunk.put_u8(FRAME);
+    if is_packed {
+        chunk.put_u8(PACKED_FRAME);
+        chunk.put_u32_le(u32::try_from(rest.len()).expect("it fits a chunk"));
+    } else {
+        chunk.put_u8(FRAME);
+    }
     chunk.put_u32_le(crc32c::crc32c(&frame.body));
     for position in [span.first, span.last] {
         chunk.put_u64_le(position.term);
@@ -290,8 +304,18 @@ fn frame_chunk(frame: &StateFrame, rest: &[u8]) -> Bytes {
     }
     chunk.put_i64_le(span.first_revision);
     chunk.put_i64_le(span.last_revision);
-    chunk.extend_from_slice(rest);
+    if is_packed {
+        PackedBody::encode(rest, &find_cuts(rest), &mut chunk);
+    } else {
+        chunk.extend_from_slice(rest);
+    }
     chunk.into()
+}
+
+/// The uncompressed length that a packed frame declares; `None` for any other chunk.
+pub fn unpacked_len(chunk: &[u8]) -> Option<usize> {
+    let length = chunk.strip_prefix(&[PACKED_FRAME])?.first_chunk()?;
+    Some(u32::from_le_bytes(*length) as usize)
 }
 
 /// A received snapshot, ready to be installed.
@@ -390,7 +414,13 @@ impl Receiver {
         let kind = if chunk.is_empty() { 0 } else { chunk.get_u8() };
         match kind {
             HEAD if self.head.is_none() && chunk.len() >= 20 => self.take_head(chunk),
-            FRAME if self.head.is_some() && chunk.len() >= 52 => self.take_frame(chunk),
+            FRAME if self.head.is_some() && chunk.len() >= 52 => self.take_frame(chunk, None),
+            PACKED_FRAME if self.head.is_some() && self.parts.is_empty() && chunk.len() >= 56 => {
+                let plain_len = chunk.get_u32_le() as usize;
+                let body = (plain_len <= PART_BYTES).then(|| chunk.split_off(52));
+                let body = body.and_then(|body| PackedBody::decode(body, plain_len));
+                self.take_frame(chunk, Some(&body.ok_or_else(|| malformed("frame"))?))
+            }
             HEAD_PART
                 if self.head.is_none() && self.parts.len() + chunk.len() <= BODY_BYTES_MAX =>
             {
@@ -443,7 +473,11 @@ impl Receiver {
         Ok(())
     }
 
-    fn take_frame(&mut self, mut chunk: Bytes) -> Result<(), StorageError> {
+    fn take_frame(
+        &mut self,
+        mut chunk: Bytes,
+        packed: Option<&PackedBody>,
+    ) -> Result<(), StorageError> {
         let checksum = chunk.get_u32_le();
         let first = LogPosition { term: chunk.get_u64_le(), index: chunk.get_u64_le() };
         let last = LogPosition { term: chunk.get_u64_le(), index: chunk.get_u64_le() };
@@ -453,7 +487,7 @@ impl Receiver {
             first_revision: chunk.get_i64_le(),
             last_revision: chunk.get_i64_le(),
         };
-        let body = self.reassemble(chunk);
+        let body = packed.map_or_else(|| self.reassemble(chunk), |body| body.plain().clone());
         let progress = &mut self.progress;
         let follows = span.first.index >= progress.units && span.first_revision > progress.revision;
         let ascends = span.first <= span.last
@@ -464,12 +498,15 @@ impl Receiver {
         }
         (progress.units, progress.revision) = (span.last.index + 1, span.last_revision);
         progress.frames += 1;
-        self.put(StateFrame { span, body })
+        self.put(StateFrame { span, body }, packed)
     }
 
-    fn put(&mut self, frame: StateFrame) -> Result<(), StorageError> {
+    fn put(&mut self, frame: StateFrame, packed: Option<&PackedBody>) -> Result<(), StorageError> {
         self.bytes += frame.body.len() as u64;
-        let id = self.incoming.put_state(frame.clone())?;
+        let id = match packed {
+            Some(body) => self.incoming.put_packed(frame.span, body)?,
+            None => self.incoming.put_state(frame.clone())?,
+        };
         let (state, records) = (&mut self.state, &mut self.progress.records);
         self.recovery.frame(id, frame, &mut |record: Record| {
             *records += 1;
@@ -492,7 +529,7 @@ impl Receiver {
         image.stored().for_each(|delta| open.delta(&delta));
         open.end();
         let (frame, _) = open.take_frame().expect("a unit was ended");
-        self.put(frame)?;
+        self.put(frame, None)?;
         let (measures, sync) = (self.engine.measures(), Stopwatch::start());
         self.incoming.finish()?;
         self.engine.reserve_for(&self.incoming)?;

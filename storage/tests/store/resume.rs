@@ -219,7 +219,7 @@ async fn a_newer_snapshot_goes_on_where_any_other_broke() {
         // The result must not depend on the sender's GC progress.
         sender.run_gc();
         let resumed = break_everywhere(&first, &mut sender).await;
-        let frames = first.iter().filter(|chunk| chunk[0] == 2).count();
+        let frames = first.iter().filter(|chunk| matches!(chunk[0], 2 | 6)).count();
         println!("{} chunks, {frames} frames, went on {} times", first.len(), resumed.len());
         assert!(resumed.len() > frames, "wherever there was something to go on from");
     }

@@ -42,7 +42,12 @@ fn valid_chunks() -> &'static [Bytes] {
             member.apply(Command::DeleteRange(delete)).await.expect("a delete");
             member.compact(20).await;
             let (_, mut outgoing) = moving::outgoing(&mut member).await;
-            moving::chunks(&mut outgoing)
+            // Every other frame is packed.
+            let chunks = (0..).map_while(|number| {
+                outgoing.pack_frames(number % 2 == 0);
+                outgoing.next_chunk().expect("history is there")
+            });
+            chunks.collect()
         })
     })
 }

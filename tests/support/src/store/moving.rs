@@ -18,9 +18,10 @@ pub async fn outgoing(member: &mut Member) -> (SnapshotMeta, Outgoing) {
         .await
         .expect("no error")
         .expect("something was applied");
-    let SnapshotPayload::Outgoing(outgoing) = snapshot.snapshot else {
+    let SnapshotPayload::Outgoing(mut outgoing) = snapshot.snapshot else {
         panic!("something to send")
     };
+    outgoing.pack_frames(true);
     (snapshot.meta, outgoing)
 }
 
