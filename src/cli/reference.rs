@@ -78,6 +78,9 @@ fn section(level: &str, path: &str, command: &Command) -> String {
     }
     if path == "rusd ctl" {
         text += "\nThese can also be set as variables: `--endpoints` is `ETCDCTL_ENDPOINTS`.\n";
+        text += "\nThe subcommands are those of `etcdctl`. `rusd ctl --help` lists them, and \
+                 `rusd ctl COMMAND --help` describes one.\n";
+        return text;
     }
     if let Some(details) = command.get_after_help() {
         let wrapper = Command::new("").after_help(details.clone()).help_template("{after-help}");
