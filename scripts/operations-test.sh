@@ -124,12 +124,12 @@ lose_quorum() {
     crash b c
     for step in 1 2; do run "disaster-recovery#quorum-loss.$step"; healthy a; done
     run disaster-recovery#quorum-loss.3
-    run disaster-recovery#quorum-loss.4
+    run membership#replace-a-member.2 b
     healthy a b
-    run disaster-recovery#quorum-loss.5
-    run disaster-recovery#quorum-loss.4 c
+    run disaster-recovery#quorum-loss.4
+    run membership#replace-a-member.2 c
     healthy a b c
-    run disaster-recovery#quorum-loss.6
+    run disaster-recovery#quorum-loss.5
     expect ' started ' 3
     has_value greeting hello
 }
