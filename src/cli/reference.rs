@@ -72,14 +72,15 @@ fn section(level: &str, path: &str, command: &Command) -> String {
     }
     let is_global = |flag: &Arg| flag.get_help_heading() == Some(native::GLOBAL_HEADING);
     text += &table(command.get_arguments().filter(|flag| !is_global(flag)));
-    let is_etcd_tool = path.starts_with("rusd ctl") || path.starts_with("rusd utl");
+    let is_etcd_tool = matches!(path, "rusd ctl" | "rusd utl");
     if command.get_arguments().any(is_global) && !is_etcd_tool {
         text += "\nIt also takes the flags of [`rusd ctl`](#rusd-ctl).\n";
     }
     if path == "rusd ctl" {
         text += "\nThese can also be set as variables: `--endpoints` is `ETCDCTL_ENDPOINTS`.\n";
-        text += "\nThe subcommands are those of `etcdctl`. `rusd ctl --help` lists them, and \
-                 `rusd ctl COMMAND --help` describes one.\n";
+    }
+    if is_etcd_tool {
+        text += &format!("\n`{path} --help` lists the subcommands, and each has its own help.\n");
         return text;
     }
     if let Some(details) = command.get_after_help() {
