@@ -120,7 +120,7 @@ fn pages_that_the_product_names_exist() {
     assert_eq!(gone, Vec::<String>::new());
 }
 
-/// The chart that begins "Find the problem" quotes `rusd status`.
+/// The list that begins "Find the problem" quotes `rusd status`.
 #[test]
 fn documented_findings_are_in_the_source() {
     let files = ["crates/health/src", "crates/ops/src/status"].into_iter().flat_map(sources);
