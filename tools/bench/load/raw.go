@@ -10,6 +10,7 @@ import (
 	"net"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"go.etcd.io/etcd/api/v3/etcdserverpb"
@@ -32,6 +33,8 @@ type Raw struct {
 	streams map[uint32]*RawStream
 	nextID  uint32
 
+	granted atomic.Int64 // the sum of the server's window updates for the connection
+
 	unacked int   // bytes read since the connection's last window update
 	failed  error // set before done is closed
 	done    chan struct{}
@@ -42,8 +45,9 @@ type RawStream struct {
 	raw  *Raw
 	id   uint32
 	walk walker
-	end  func()  // after each message
-	keep *[]byte // receives the content, if not nil
+	end  func()                          // after each message
+	keep *[]byte                         // receives the content, if not nil
+	done func(content []byte, err error) // replaces Done, if not nil
 
 	head    [5]byte
 	headLen int
@@ -104,27 +108,40 @@ func (r *Raw) Open(path string, field func(number int, value uint64, length int)
 	s.walk.field = field
 	var block bytes.Buffer
 	encoder := hpack.NewEncoder(&block)
-	fields := [][2]string{
-		{":method", "POST"}, {":scheme", r.scheme}, {":path", path}, {":authority", r.conn.RemoteAddr().String()},
-		{"content-type", "application/grpc"}, {"te", "trailers"}, {"user-agent", "rusd-bench"},
-	}
-	if r.token != "" {
-		fields = append(fields, [2]string{"token", r.token})
-	}
-	for _, h := range fields {
-		if err := encoder.WriteField(hpack.HeaderField{Name: h[0], Value: h[1]}); err != nil {
+	for _, h := range r.headersOf(path) {
+		if err := encoder.WriteField(h); err != nil {
 			return nil, err
 		}
 	}
 	r.mu.Lock()
 	defer r.mu.Unlock()
+	if err := r.register(s); err != nil {
+		return nil, err
+	}
+	return s, r.framer.WriteHeaders(http2.HeadersFrameParam{StreamID: s.id, BlockFragment: block.Bytes(), EndHeaders: true})
+}
+
+func (r *Raw) headersOf(path string) (headers []hpack.HeaderField) {
+	for _, h := range [][2]string{
+		{":method", "POST"}, {":scheme", r.scheme}, {":path", path}, {":authority", r.conn.RemoteAddr().String()},
+		{"content-type", "application/grpc"}, {"te", "trailers"}, {"user-agent", "rusd-bench"}, {"token", r.token},
+	} {
+		if h[1] != "" {
+			headers = append(headers, hpack.HeaderField{Name: h[0], Value: h[1]})
+		}
+	}
+	return headers
+}
+
+// register gives a call its id. The caller holds the lock.
+func (r *Raw) register(s *RawStream) error {
 	if r.streams == nil {
-		return nil, r.failed
+		return r.failed
 	}
 	s.id = r.nextID
 	r.nextID += 2
 	r.streams[s.id] = s
-	return s, r.framer.WriteHeaders(http2.HeadersFrameParam{StreamID: s.id, BlockFragment: block.Bytes(), EndHeaders: true})
+	return nil
 }
 
 // Call makes a unary RPC and decodes the response.
@@ -184,8 +201,7 @@ func (r *Raw) read() {
 	r.streams = nil
 	r.mu.Unlock()
 	for _, s := range open {
-		s.status = err.Error()
-		close(s.Done)
+		s.finish(err.Error())
 	}
 	close(r.done)
 }
@@ -203,6 +219,10 @@ func (r *Raw) readFrames() error {
 			r.headers(f)
 		case *http2.RSTStreamFrame:
 			r.finish(f.StreamID, fmt.Sprintf("raw: stream reset: %v", f.ErrCode))
+		case *http2.WindowUpdateFrame:
+			if f.StreamID == 0 {
+				r.granted.Add(int64(f.Increment))
+			}
 		case *http2.PingFrame:
 			if !f.IsAck() {
 				err = r.locked(func() error { return r.framer.WritePing(true, f.Data) })
@@ -320,8 +340,18 @@ func (r *Raw) finish(id uint32, status string) {
 	delete(r.streams, id)
 	r.mu.Unlock()
 	if s != nil {
-		s.status = status
+		s.finish(status)
+	}
+}
+
+func (s *RawStream) finish(status string) {
+	switch s.status = status; {
+	case s.done == nil:
 		close(s.Done)
+	case status == "":
+		s.done(*s.keep, nil)
+	default:
+		s.done(nil, errors.New(status))
 	}
 }
 
