@@ -10,8 +10,8 @@
 #   micro      the storage alone
 #   timeline   the latency of each step of a put
 #
-# Variables: ONLY, ROUNDS, SEED, PODS, KEYS, LAUNCHER, RUSD_ONLY=1, BUMP=1 and FAILOVERS. RUSD_BIN is
-# the binary in place of target/release/rusd, and BEFORE adds an earlier one.
+# Variables: ONLY, ROUNDS, SEED, PODS, KEYS, HOLD, LAUNCHER, RUSD_ONLY=1, BUMP=1 and FAILOVERS.
+# RUSD_BIN is the binary in place of target/release/rusd, and BEFORE adds an earlier one.
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
 flags=()
@@ -24,6 +24,7 @@ measure() { # measure BINARY FLAGS...
     pass -seed "${SEED:-}"
     pass -pods "${PODS:-}"
     pass -keys "${KEYS:-}"
+    pass -hold "${HOLD:-}"
     pass -launcher "${LAUNCHER:-}"
     pass -before "${BEFORE:-}"
     pass -rusd-only "${RUSD_ONLY:+true}"

@@ -13,6 +13,7 @@ import (
 	"go.etcd.io/etcd/api/v3/mvccpb"
 	clientv3 "go.etcd.io/etcd/client/v3"
 
+	"rusd/tools/bench/kube"
 	"rusd/tools/bench/proc"
 	"rusd/tools/bench/report"
 )
@@ -196,7 +197,8 @@ func TestFlags(t *testing.T) {
 	if o, err := parse([]string{"-quick", "-rounds=3"}); err != nil || o.rounds != 3 || o.scale != 0.4 || o.only != quickWorkloads {
 		t.Errorf("%+v, %v", o, err)
 	}
-	for _, args := range []string{"-publish -rounds=1", "-publish -rusd-only", "-publish -quick -rounds=3", "-pods=5", "-encrypted=2"} {
+	for _, args := range []string{"-publish -rounds=1", "-publish -rusd-only", "-publish -quick -rounds=3", "-pods=5", "-hold=0s",
+		"-publish -rounds=1 -only=node-leases,put", "-encrypted=2"} {
 		if _, err := parse(strings.Fields(args)); err == nil {
 			t.Errorf("%s is accepted", args)
 		}
@@ -259,5 +261,23 @@ func TestAnEventStandsForTheSkippedUpdatesOfItsPod(t *testing.T) {
 		if err := recordArrivals(watch, 2, make([]time.Time, 5)); (err == nil) != complete {
 			t.Errorf("updates 4 and %d of two pods: %v", last, err)
 		}
+	}
+}
+
+func TestOnlyANumberOfNodesThatWasHeldIsReported(t *testing.T) {
+	for _, c := range []struct{ briefly, lastingly, want int }{{200000, 200000, 100000}, {30000, 30000, 29687}, {100000, 80000, 72250}, {0, 0, 0}, {9000, 0, 0}} {
+		sample, err := mostNodes(100000, time.Second, time.Minute, func(nodes int, duration time.Duration) (report.Sample, error) {
+			if nodes > c.briefly || duration == time.Minute && nodes > c.lastingly {
+				return nil, kube.ErrOverloaded
+			}
+			return report.Sample{"nodes": float64(nodes)}, nil
+		})
+		if int(sample["nodes"]) != c.want || (err != nil) != (c.want == 0) {
+			t.Errorf("%+v: %v, %v", c, sample, err)
+		}
+	}
+	wrong := errors.New("a wrong event")
+	if _, err := mostNodes(1000, 1, 2, func(int, time.Duration) (report.Sample, error) { return nil, wrong }); err != wrong {
+		t.Errorf("a wrong answer is no overload: %v", err)
 	}
 }

@@ -1,9 +1,11 @@
 package main
 
 import (
+	"context"
 	"errors"
 	"time"
 
+	"rusd/tools/bench/kube"
 	"rusd/tools/bench/load"
 	"rusd/tools/bench/report"
 )
@@ -41,4 +43,40 @@ func (r *Round) idleCost(window time.Duration) (report.Sample, error) {
 	})
 	r.awaitOthers()
 	return report.Sample{"idle_cpu_ms": cost["cpu_ms"] / 1000, "peak_mib": cost["peak_mib"]}, err
+}
+
+// idleControlPlane measures the wear of a host's flash storage.
+func idleControlPlane() Scenario {
+	return Scenario{ID: "idle-control-plane", Members: 1, Paired: true, TLS: true, ByName: true, CountSyncs: true, Workloads: []Workload{{
+		ID: "idle-control-plane", Title: "an idle Kubernetes control plane with 3 nodes, scaled to a day", Run: dailyWear,
+	}}}
+}
+
+func dailyWear(r *Round) (report.Sample, error) {
+	const storedObjects, pastPeriods = 300, 2
+	ctx, cancel := context.WithTimeout(r.ctx, r.env.Hold+phaseTimeout)
+	defer cancel()
+	driver := kube.New(r.podConfig(r.N(storedObjects, 1), 1))
+	defer driver.Close()
+	plane := driver.NewControlPlane()
+	err := driver.Connect(r.endpoints())
+	if err == nil {
+		err = driver.WritePods(ctx, 0)
+	}
+	if err == nil && !r.env.Smoke { // the first measured compaction needs a history
+		err = plane.Run(ctx, pastPeriods, nil)
+	}
+	if err != nil {
+		return nil, err
+	}
+	sleep(ctx, r.scaled(2*kube.MasterLeaseTTL)) // the leases of that history expire
+	pacer := r.pacer(int(time.Second/r.scaled(kube.IdleTick)), 1)
+	begin, syncsBefore := time.Now(), r.syncs.Load()
+	cost, err := r.Cost(func() (float64, error) { return 1, plane.Run(ctx, int((r.env.Hold-1)/kube.IdlePeriod)+1, pacer) })
+	held, syncs := time.Since(begin), r.syncs.Load()-syncsBefore
+	if err == nil && syncs == 0 {
+		err = errors.New("no sync was counted")
+	}
+	days := held.Hours() / 24
+	return report.Sample{"held_s": held.Seconds(), "daily_mib": mib(int64(cost["written_b"])) / days, "daily_syncs": float64(syncs) / days}, err
 }

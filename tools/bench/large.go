@@ -17,6 +17,7 @@ const (
 	manyKeys      = 5000000
 	manyKeysValue = 256
 	manyKeysPage  = 5000
+	hugePods      = 600000
 	changedKeys   = 10000
 	// repeatedUpdates is how often a pod is updated in a row, to find the cost of a cached one.
 	repeatedUpdates = 4
@@ -164,29 +165,47 @@ func updateRandomPods(r *Round) (report.Sample, error) {
 		}
 		perPod[i] = 1e6 * phase["cpu_s"] / float64(len(pods))
 	}
-	return report.Sample{"pods": float64(len(order)), "cpu_ms": perPod[0], "plain_cpu_ms": (perPod[1] - perPod[0]) / (repeatedUpdates - 1)}, nil
+	cached := (perPod[1] - perPod[0]) / (repeatedUpdates - 1)
+	return report.Sample{"pods": float64(len(order)), "cpu_ms": perPod[0], "plain_cpu_ms": cached, "cpu_factor": perPod[0] / cached}, nil
 }
 
 // largeStore measures a store of pods that need not fit in memory.
 func largeStore() Scenario {
 	return Scenario{ID: "large", Members: 1, ByName: true, Flags: []string{"--quota-backend-bytes=137438953472"}, Workloads: []Workload{
-		{ID: "large-fill", Title: "large store: create all pods", Run: fillLargeStore},
+		{ID: "large-fill", Title: "large store: create all pods", Run: fillStore(scalePods)},
 		{ID: "large-load", Title: "large store: update 150,000 random pods, with a watch, LISTs of a namespace and compaction", Needs: "large-fill", Run: loadLargeStore},
 		{ID: "large-start", Title: "large store: start with a cold page cache, until the first linearizable get", Needs: "large-fill", Run: startCold},
-		{ID: "large-join", Title: "large store: a second member joins under writes", Needs: "large-fill",
-			Note: "A probe sends a put and a get every 5 ms.", Run: func(r *Round) (report.Sample, error) {
-				return r.joinSecond(func(join func(context.Context) error) (report.Sample, error) {
-					ctx, cancel := context.WithTimeout(r.ctx, phaseTimeout)
-					defer cancel()
-					return r.withProbes(func() error { return join(ctx) })
-				})
-			}},
+		{ID: "large-join", Title: "large store: a second member joins under writes", Needs: "large-fill", Run: joinUnderWrites},
 	}}
 }
 
-func fillLargeStore(r *Round) (report.Sample, error) {
-	r.kube = kube.New(r.podConfig(r.pods(scalePods), 2))
-	return r.podPhase(0, func(ctx context.Context) error { return r.kube.WritePods(ctx, 0) })
+// hugeJoin has a name of its own, so that the page can have the joins of two sizes.
+func hugeJoin() Scenario {
+	return Scenario{ID: "huge", Members: 1, ByName: true, Flags: []string{largeQuota}, Workloads: []Workload{
+		{ID: "huge-fill", Title: "store of 8 GB: create all pods", Run: fillStore(hugePods)},
+		{ID: "huge-join", Title: "store of 8 GB: a second member joins under writes", Needs: "huge-fill", Run: joinUnderWrites},
+	}}
+}
+
+func joinUnderWrites(r *Round) (report.Sample, error) {
+	sample, err := r.joinSecond(func(join func(context.Context) error) (report.Sample, error) {
+		ctx, cancel := context.WithTimeout(r.ctx, phaseTimeout)
+		defer cancel()
+		return r.withProbes(func() error { return join(ctx) })
+	})
+	if err != nil {
+		return nil, err
+	}
+	disk, err := r.cluster.DiskBytes()
+	sample["pods"], sample["store_mb"], sample["disk_mib"] = float64(r.kube.Pods), float64(r.kube.LiveBytes())/1e6, mib(disk)
+	return sample, err
+}
+
+func fillStore(pods int) func(*Round) (report.Sample, error) {
+	return func(r *Round) (report.Sample, error) {
+		r.kube = kube.New(r.podConfig(r.pods(pods), 2))
+		return r.podPhase(0, func(ctx context.Context) error { return r.kube.WritePods(ctx, 0) })
+	}
 }
 
 func loadLargeStore(r *Round) (report.Sample, error) {

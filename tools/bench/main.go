@@ -37,6 +37,7 @@ func main() {
 type options struct {
 	etcd, rusd, before, cargo, build, minio, dir, out, reasons, only, micro, launcher string
 	rounds, pods, keys                                                                int
+	hold                                                                              time.Duration
 	seed                                                                              uint64
 	scale, encrypted                                                                  float64
 	list, render, publish, quick, smoke, train, rusdOnly, bumpRevision                bool
@@ -56,12 +57,13 @@ func parse(args []string) (options, error) {
 	f.BoolVar(&o.publish, "publish", false, "run the published workloads and write the page; with -only, measure some of them again")
 	f.StringVar(&o.out, "out", "docs", "directory of benchmarks.{json,md,svg}, for -publish and -render; README.md is in its parent")
 	f.StringVar(&o.reasons, "reasons", "tools/bench/missed.json", "file that explains missed targets")
-	f.StringVar(&o.only, "only", "", "comma-separated scenarios, workloads or name prefixes; empty: all except scale, keys, large, uncached, overload and sites")
+	f.StringVar(&o.only, "only", "", "comma-separated scenarios, workloads or name prefixes; empty: all except those that run only by name")
 	f.IntVar(&o.rounds, "rounds", 3, "rounds per server")
 	f.Float64Var(&o.scale, "scale", 1, "scale factor for operation and key counts")
 	f.Uint64Var(&o.seed, "seed", 1, "seed of the pods in the k8s and scale scenarios")
-	f.IntVar(&o.pods, "pods", 0, "pods in copy and k8s-1m (default 10000; the other variants grow in proportion) and in scale, large and uncached (default 150000)")
+	f.IntVar(&o.pods, "pods", 0, "pods in copy and k8s-1m (default 10000; the other variants grow in proportion), in scale, large and uncached (150000) and in huge-join (600000)")
 	f.IntVar(&o.keys, "keys", manyKeys, "keys in the scenario keys")
+	f.DurationVar(&o.hold, "hold", defaultHold, "how long node-leases holds its load, and idle-control-plane, which rounds it up to a multiple of 5m")
 	f.StringVar(&o.launcher, "launcher", "", "a command, split at spaces, that replaces itself with each server; for example to limit its memory")
 	f.Float64Var(&o.encrypted, "encrypted", encryptedShare, "share of incompressible objects in k8s-encrypted")
 	f.BoolVar(&o.bumpRevision, "bump-revision", false, "start the scale scenario with revisions beyond 2^32")
@@ -99,14 +101,15 @@ func parse(args []string) (options, error) {
 	if f.NArg() > 0 {
 		return o, fmt.Errorf("unexpected %q", f.Arg(0))
 	}
-	if o.rounds < 1 || o.keys < 1 || o.scale <= 0 {
-		return o, fmt.Errorf("-rounds, -keys and -scale must be positive")
+	if o.rounds < 1 || o.keys < 1 || o.scale <= 0 || o.hold <= 0 {
+		return o, fmt.Errorf("-rounds, -keys, -hold and -scale must be positive")
 	}
 	if o.pods != 0 && o.pods < podsMin || !(o.encrypted >= 0 && o.encrypted <= 1) {
 		return o, fmt.Errorf("-pods must be at least %d, and -encrypted between 0 and 1", podsMin)
 	}
-	if o.publish && (o.rounds < report.PublishedRoundsMin || o.rusdOnly || o.launcher != "" || o.scale != 1 || o.encrypted != encryptedShare) {
-		return o, fmt.Errorf("-publish needs etcd, at least %d rounds, and the default -launcher, -scale and -encrypted", report.PublishedRoundsMin)
+	roundsMin := report.RoundsMin(strings.Split(o.only, ",")...)
+	if o.publish && (o.rounds < roundsMin || o.smoke || o.rusdOnly || o.launcher != "" || o.scale != 1 || o.encrypted != encryptedShare) {
+		return o, fmt.Errorf("-publish needs etcd, at least %d rounds, and the default -launcher, -scale and -encrypted", roundsMin)
 	}
 	return o, nil
 }
@@ -121,6 +124,9 @@ func (o options) makeCommand() string {
 		if !slices.Contains([]string{"ONLY=", "ROUNDS=3", "SEED=1", "PODS=0", fmt.Sprint("KEYS=", manyKeys)}, setting) {
 			command += " " + setting
 		}
+	}
+	if o.hold != defaultHold {
+		command += fmt.Sprint(" HOLD=", o.hold)
 	}
 	return command
 }
@@ -259,7 +265,7 @@ func newEnv(o options, only []string) (*Env, error) {
 	}
 	stamp.Machine.SyncMs, stamp.Machine.Disk = ms(sync), proc.Disk(dir)
 	return &Env{
-		Servers: servers, Cargo: o.cargo, Publish: o.publish, Train: o.train, Keys: o.keys,
+		Servers: servers, Cargo: o.cargo, Publish: o.publish, Train: o.train, Keys: o.keys, Smoke: o.smoke, Hold: o.hold,
 		MinIO: o.minio, Self: self, Dir: dir, Rounds: o.rounds, Scale: o.scale, Only: only, Stamp: stamp, Reasons: reasons,
 		Etcdutl: filepath.Join(filepath.Dir(o.etcd), "etcdutl"), Etcdctl: filepath.Join(filepath.Dir(o.etcd), "etcdctl"),
 		Seed: o.seed, Pods: o.pods, Encrypted: o.encrypted, BumpRevision: o.bumpRevision,

@@ -26,6 +26,8 @@ type Env struct {
 	Rounds  int
 	Publish bool
 	Train   bool // servers are stopped cleanly, since only then do they write their profiles
+	Smoke   bool
+	Hold    time.Duration // of node-leases and idle-control-plane
 	Scale   float64
 	Only    []string          // empty: all workloads
 	Quiet   bool              // prints nothing
@@ -219,8 +221,8 @@ func (r *Round) setUp(s Scenario, from *seed) (err error) {
 	if r.cluster != nil {
 		r.cleanups = append(r.cleanups, r.cluster.Remove)
 	}
-	if err == nil && s.SyncDelay > 0 {
-		r.cluster.Confine = func() error { return testbed.DelaySyncs(r.scaled(s.SyncDelay)) }
+	if err == nil && (s.SyncDelay > 0 || s.CountSyncs) {
+		r.cluster.Confine = func() error { return testbed.DelaySyncs(r.scaled(s.SyncDelay), &r.syncs) }
 	}
 	if err == nil && s.TLS {
 		err = r.secure()

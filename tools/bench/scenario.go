@@ -27,6 +27,7 @@ type Scenario struct {
 	Growth     bool          // rusd also runs with a tenth of the data; runs only if it is selected by name
 	ByName     bool          // runs only if it is selected by name
 	SyncDelay  time.Duration // added to each sync of the servers
+	CountSyncs bool          // in Round.syncs
 	RusdOnly   bool          // etcd has no such feature; the workloads measure their own baseline
 	WithCargo  bool          // a cargo build also runs, if one is given
 	NeedsMinIO bool          // is skipped without it
@@ -55,6 +56,7 @@ type Round struct {
 	barrier    *barrier         // nil unless other servers run at the same time
 	position   int              // among those servers
 	retries    atomic.Int64     // of the current workload's requests
+	syncs      atomic.Int64     // of all members, if the scenario delays or counts them
 	pools      int              // opened so far; each has other random values
 	compaction report.Sample    // of the last compaction of a Kubernetes load
 	leaseTTL   time.Duration    // of the leases that an earlier workload has granted

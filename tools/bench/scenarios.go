@@ -11,7 +11,8 @@ func scenarios() []Scenario {
 		incompressible(), idleMembers(), oneMember(), threeMembers(), sharedConnection(), idleConnections(),
 		emptyStart(), smallStore(), usualStore(), million(), space(), failover(3, 3), failover(5, 2),
 		watching(), leasing(), joining(), overTLS(), withUsers(), loggingIn(), backingUp(), auditing(), converting(), copying(),
-		atScale(), saturation(), manySmallKeys(), uncachedUpdates(), largeStore(), twoSites(),
+		atScale(), saturation(), manySmallKeys(), uncachedUpdates(), largeStore(), hugeJoin(), twoSites(),
+		nodeLeases(), idleControlPlane(),
 	)
 }
 
@@ -22,7 +23,8 @@ const (
 	trainedWorkloads = quickWorkloads + ",k8s-1m,k8s-steady,k8s-burst,k8s-3m,incompressible,tls-put-64,auth-range-l-64," +
 		"lease-expiry,watch-catch-up,fill,restart,list-whole,list-stream,list-pages,snapshot-save,snapshot-restore,compact,join"
 	smokeWorkloads = "k8s-1m,incompressible,idle-connections,put-polite,put-64,range-l-64-cost,saturated-get,shared-connection," +
-		"txn-mixed,usual-lists,restart,list,tls-put-64,auth-put-64,overload-1m-small-fast,keys-compact,keys-list-50,large-load,copy"
+		"txn-mixed,usual-lists,restart,list,tls-put-64,auth-put-64,overload-1m-small-fast,keys-compact,keys-list-50,large-load,copy," +
+		"node-leases,idle-control-plane,uncached,huge-join"
 )
 
 // matches reports whether a workload was requested: by the name of its scenario, by its own name, or by a prefix of it that isn't a whole name

@@ -117,6 +117,23 @@ func (d *Driver) Compact(ctx context.Context, revision int64, physical bool) err
 	return nil
 }
 
+// swap returns kube-apiserver's compare-and-swap. Revision 0 creates the key.
+func swap(put *pb.PutRequest, revision int64) *pb.TxnRequest {
+	expected := &pb.Compare_ModRevision{ModRevision: revision}
+	txn := &pb.TxnRequest{
+		Compare: []*pb.Compare{{Key: put.Key, Target: pb.Compare_MOD, Result: pb.Compare_EQUAL, TargetUnion: expected}},
+		Success: []*pb.RequestOp{putOp(put)},
+	}
+	if revision > 0 {
+		txn.Failure = []*pb.RequestOp{{Request: &pb.RequestOp_RequestRange{RequestRange: &pb.RangeRequest{Key: put.Key}}}}
+	}
+	return txn
+}
+
+func putOp(put *pb.PutRequest) *pb.RequestOp {
+	return &pb.RequestOp{Request: &pb.RequestOp_RequestPut{RequestPut: put}}
+}
+
 // writer writes the objects whose numbers equal its id modulo writers, one request at a time.
 type writer struct {
 	*Driver
@@ -133,17 +150,11 @@ func (w *writer) put(ctx context.Context, r resource, number, version int) error
 	if r == events {
 		put.Lease = w.lease
 	}
-	expected := &pb.Compare_ModRevision{}
-	txn := &pb.TxnRequest{
-		Compare: []*pb.Compare{{Key: key, Target: pb.Compare_MOD, Result: pb.Compare_EQUAL, TargetUnion: expected}},
-		Success: []*pb.RequestOp{{Request: &pb.RequestOp_RequestPut{RequestPut: put}}},
-	}
-	grown := len(key) + len(w.buffer)
+	expected, grown := int64(0), len(key)+len(w.buffer)
 	if version > 0 {
-		expected.ModRevision = all[version-1].revision
-		txn.Failure = []*pb.RequestOp{{Request: &pb.RequestOp_RequestRange{RequestRange: &pb.RangeRequest{Key: key}}}}
-		grown = len(w.buffer) - w.size(r, number, version-1)
+		expected, grown = all[version-1].revision, len(w.buffer)-w.size(r, number, version-1)
 	}
+	txn := swap(put, expected)
 	w.pacer.Wait(ctx)
 	ctx, cancel := context.WithTimeout(ctx, writeTimeout)
 	defer cancel()
@@ -158,7 +169,7 @@ func (w *writer) put(ctx context.Context, r resource, number, version int) error
 	if !response.Succeeded { // correct only if an attempt that timed out was applied
 		current, err := w.kv[r].Range(ctx, &pb.RangeRequest{Key: key})
 		if w.Retries.Load() == 0 || len(current.GetKvs()) != 1 || !bytes.Equal(current.Kvs[0].Value, w.buffer) {
-			return errors.Join(fmt.Errorf("compare-and-swap of %s failed at its current mod revision %d", key, expected.ModRevision), err)
+			return errors.Join(fmt.Errorf("compare-and-swap of %s failed at its current mod revision %d", key, expected), err)
 		}
 		revision = current.Kvs[0].ModRevision
 	}

@@ -3,6 +3,8 @@ package kube
 import (
 	"bytes"
 	"compress/flate"
+	"context"
+	"errors"
 	"slices"
 	"testing"
 
@@ -115,5 +117,35 @@ func TestWrongListingsAreDetected(t *testing.T) {
 		if (err == nil) != (name == "correct") {
 			t.Errorf("%s: %v", name, err)
 		}
+	}
+}
+
+func TestTheWatcherOfNodeLeasesFindsWrongEvents(t *testing.T) {
+	d := New(Config{Pods: 100, Versions: 1})
+	kv := func(number, version int, revision int64) *mvccpb.KeyValue {
+		return &mvccpb.KeyValue{Key: d.key(leases, number), Value: d.value(nil, leases, number, version), ModRevision: revision}
+	}
+	for name, event := range map[string]*mvccpb.Event{
+		"right":    {Kv: kv(0, 1, 3), PrevKv: kv(0, 0, 2)},
+		"gap":      {Kv: kv(0, 1, 4), PrevKv: kv(0, 0, 2)},
+		"value":    {Kv: kv(0, 2, 3), PrevKv: kv(0, 0, 2)},
+		"previous": {Kv: kv(0, 1, 3), PrevKv: kv(0, 1, 2)},
+		"key":      {Kv: kv(1, 1, 3), PrevKv: kv(1, 0, 2)},
+	} {
+		f := &Fleet{Driver: d, all: []node{{key: d.key(leases, 0), watchedRevision: 2}}}
+		if err := f.observe(event, 3); (err == nil) != (name == "right") || errors.Is(err, ErrOverloaded) {
+			t.Errorf("%s: %v", name, err)
+		}
+	}
+}
+
+func TestTheRequestsOfAnIdlePeriod(t *testing.T) {
+	plane := New(Config{Pods: 100, Versions: 1}).NewControlPlane()
+	counts := make([]int, len(plane))
+	for i := range plane {
+		plane[i].run = func(context.Context) error { counts[i]++; return nil }
+	}
+	if err := plane.Run(t.Context(), 1, nil); err != nil || !slices.Equal(counts, []int{150, 150, 30, 30, 300, 1, 30, 1, 30, 1, 30, 1}) {
+		t.Error(counts, err)
 	}
 }

@@ -113,7 +113,7 @@ func (o *objects) size(r resource, number, version int) int {
 	case pods:
 		full := len(o.deploymentOf(number).template)
 		status := full / statusShare
-		return max(full-status+status*(version+1)/o.Versions, podBytesMin)
+		return max(full-status+status*min(version+1, o.Versions)/o.Versions, podBytesMin)
 	case events:
 		return eventBytes
 	default:

@@ -198,7 +198,7 @@ func repeatedRatio(etcd, other []float64) string {
 // load describes the size and the rate of a workload, and names the servers that failed requests or closed connections.
 func (w *Workload) load() string {
 	var parts []string
-	for _, part := range [][2]string{{"keys", " keys"}, {"pods", " pods"}, {"paced_rate", "/s"}} {
+	for _, part := range [][2]string{{"keys", " keys"}, {"pods", " pods"}, {"store_mb", " MB"}, {"paced_rate", "/s"}, {"held_s", " s measured"}} {
 		if values := w.Values("rusd", part[0]); len(values) > 0 {
 			parts = append(parts, fmt.Sprint(Count(int(min(Median(values), Median(w.Values("etcd", part[0])))+0.5)), part[1]))
 		}

@@ -10,6 +10,10 @@ type Metric struct {
 
 // Metrics are all metrics that a workload may report.
 var Metrics = []Metric{
+	{"nodes", "largest cluster", "nodes", true},
+	{"held_s", "measured for", "s", true},
+	{"daily_mib", "disk writes", "MiB/day", false},
+	{"daily_syncs", "syncs", "/day", false},
 	{"rate", "throughput", "/s", true},
 	{"plain_rate", "throughput, baseline", "/s", true},
 	{"offered", "load offered / baseline", "x", true},
@@ -51,6 +55,8 @@ var Metrics = []Metric{
 	{"put_kept", "put throughput retained", "x", true},
 	{"cpu_ms", "server CPU per 1,000 operations", "ms", false},
 	{"plain_cpu_ms", "server CPU per 1,000 operations, baseline", "ms", false},
+	{"cpu_factor", "server CPU / baseline", "x", false},
+	{"client_cpu_ms", "load generator's CPU per 1,000 operations", "ms", false},
 	{"thread_us", "CPU per operation in the busiest serial stage", "us", false},
 	{"consensus_us", "CPU per operation in all consensus threads", "us", false},
 	{"writer_us", "CPU per operation in the writer thread", "us", false},
@@ -86,6 +92,7 @@ var Metrics = []Metric{
 	{"store_requests", "requests to the object store", "/min", false},
 	{"keys", "keys", "", false},
 	{"pods", "pods", "", false},
+	{"store_mb", "keys and values", "MB", false},
 	{"closed", "connections closed by the server", "", false},
 	{"retries", "retried requests", "", false},
 	{"errors", "failed operations", "", false},

@@ -147,3 +147,22 @@ func TestCopiersAreOnThePageButNotInTheSummary(t *testing.T) {
 	expect(t, read(t, dir, pageFile), "| make-mirror | rusd copy |", "| lag behind pod updates, maximum (ms) |  | 100 | 200-400 |")
 	reject(t, read(t, dir, readmeFile), "lag behind")
 }
+
+func TestAHeldLoadIsPublishedWithItsDuration(t *testing.T) {
+	w := with(with(measured("node-leases", "nodes", pair{20000, 50000}), "etcd", "held_s", 120), "rusd", "held_s", 120)
+	expect(t, read(t, published(t, w), pageFile), "| 120 s measured | 20,000 | 50,000 | 2.50x |")
+}
+
+func TestTargetsWithConditions(t *testing.T) {
+	for nodes, met := range map[pair]bool{{20000, 40000}: true, {60000, 90000}: false, {60000, NodesMax}: true} {
+		if measured("node-leases", "nodes", nodes).Judge("nodes")[0].Met != met {
+			t.Error(nodes)
+		}
+	}
+	w := measured("k8s-3m-load", "cpu_ms", pair{100, 55})
+	for kind, targets := range map[string]int{Cargo: 1, Packaged: 2} {
+		if w.Build.Kind = kind; len(w.Judge("cpu_ms")) != targets {
+			t.Error(kind, w.Judge("cpu_ms"))
+		}
+	}
+}

@@ -87,11 +87,21 @@ func (r *Results) fits(w *Workload) error {
 	return nil
 }
 
+// RoundsMin returns how many rounds these workloads need to be published. One is enough for those that hold a load for minutes.
+func RoundsMin(ids ...string) int {
+	for _, id := range ids {
+		if id != "node-leases" && id != "idle-control-plane" {
+			return PublishedRoundsMin
+		}
+	}
+	return 1
+}
+
 // Merge adds the new workloads, and drops results from another build or machine. A workload that failed or has too few rounds
 // keeps its previous results.
 func (r *Results) Merge(now []*Workload) {
 	for _, w := range now {
-		if len(w.Failed) == 0 && len(w.Samples["rusd"]) >= PublishedRoundsMin {
+		if len(w.Failed) == 0 && len(w.Samples["rusd"]) >= RoundsMin(w.ID) {
 			maps.DeleteFunc(r.Workloads, func(_ string, old *Workload) bool { return old.origin() != w.origin() })
 			r.Workloads[w.ID] = w
 		}

@@ -29,9 +29,15 @@ var scaleRows = []publishedRow{
 	{"lease-expiry", "rate", "expiry rate of 200,000 leases", false},
 	{"uncached-update", "cpu_ms", "CPU per 1,000 updates of uncached pods", false},
 	{"uncached-update", "plain_cpu_ms", "CPU per 1,000 updates of cached pods", false},
+	{"uncached-update", "cpu_factor", "CPU of an uncached update / a cached one", false},
 	{"large-load", "max_ms", "slowest update of a random pod", false},
 	{"large-start", "time_s", "start with a cold page cache", false},
 	{"large-join", "time_s", "join of a member under writes", false},
+	{"huge-join", "time_s", "join of a member under writes", false},
+	{"huge-join", "put_max_ms", "slowest put during a join", false},
+	{"node-leases", "nodes", "most node leases at a p99 under 100 ms, 3 members, TLS", false},
+	{"idle-control-plane", "daily_mib", "disk writes of an idle control plane", false},
+	{"idle-control-plane", "daily_syncs", "syncs of an idle control plane", false},
 }
 
 const scaleFormat = `
@@ -59,7 +65,7 @@ func scaleSection(r *Results) (section string, compared []comparison) {
 		switch {
 		case row.metric == "read_b": // etcd reads through a memory map, which the kernel does not count
 			etcd, c.text = nil, "-"
-		case row.metric == "offered": // that describes the client
+		case row.metric == "offered" || row.metric == "cpu_factor": // these do not compare the servers
 			c.text = "-"
 		case ok:
 			compared = append(compared, c)

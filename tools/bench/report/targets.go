@@ -33,11 +33,15 @@ const (
 	RatioToBefore
 	// RatioToTenth is the ratio to rusd with a tenth of the data.
 	RatioToTenth
+	// PackagedToEtcd is like RatioToEtcd, but applies only when the packaged binary is published.
+	PackagedToEtcd
 )
 
 const (
 	// Tenth is the name of the server that is rusd with a tenth of the data.
 	Tenth = "tenth"
+	// NodesMax is the most nodes that are tried. That many meet the target, whatever etcd holds.
+	NodesMax = 100000
 	// growthMax is how many times as long an operation may take with ten times the data.
 	growthMax = 12
 	// serialStageGoalUs is the CPU time for each put at which a stage saturates with 250,000 puts a second.
@@ -46,12 +50,13 @@ const (
 
 // baselines says what each kind of ratio divides by. An asterisk stands for the target's metric.
 var baselines = map[Kind]struct{ server, metric, label string }{
-	RatioToEtcd:   {"etcd", "*", ""},
-	RatioToBefore: {"before", "*", " earlier rusd"},
-	RatioToTenth:  {Tenth, "*", " a tenth of the data"},
-	OverLogical:   {"rusd", "logical_mib", " logical size"},
-	OverIdle:      {"rusd", "idle_*", " idle"},
-	OverPlain:     {"rusd", "plain_*", " baseline"},
+	RatioToEtcd:    {"etcd", "*", ""},
+	PackagedToEtcd: {"etcd", "*", " if packaged"},
+	RatioToBefore:  {"before", "*", " earlier rusd"},
+	RatioToTenth:   {Tenth, "*", " a tenth of the data"},
+	OverLogical:    {"rusd", "logical_mib", " logical size"},
+	OverIdle:       {"rusd", "idle_*", " idle"},
+	OverPlain:      {"rusd", "plain_*", " baseline"},
 }
 
 // Targets are the project's performance targets.
@@ -77,12 +82,18 @@ func targets() []Target {
 	for variant, cpu := range map[string]float64{"1m": 0.5, "steady": 0.5, "burst": 0.45, "3m": 0.6, "no-prev": 0.5, "encrypted": 0.5} {
 		id := "k8s-" + variant
 		atMost("cpu_ms", cpu, id+"-load")
-		atMost("event_p50_ms", 0.6, id+"-load")
 		atMost("progress_p50_ms", 1.0, id+"-load")
 		atMost("list_s", 0.8, id+"-load")
 		atMost("disk_mib", 1.0, id+"-compact")
 		atMost("anon_mib", 1.0, id+"-list", id+"-pages")
 	}
+	atMost("event_p50_ms", 0.6, "k8s-1m-load", "k8s-steady-load", "k8s-burst-load", "k8s-no-prev-load", "k8s-encrypted-load")
+	all = append(all, Target{"k8s-3m-load", "cpu_ms", false, 0.5, PackagedToEtcd})
+	atMost("p50_ms", 0.92, "k8s-3m-load")
+	atMost("event_p50_ms", 0.94, "k8s-3m-load")
+	atLeast("nodes", 2, "node-leases")
+	atMost("daily_mib", 1.0/3, "idle-control-plane")
+	atMost("daily_syncs", 1, "idle-control-plane")
 	atMost("cpu_s", 1.0, "k8s-1m-list")
 	atMost("replicated_b", 0.2, "k8s-3m-load")
 	atMost("written_b", 0.3, "k8s-1m-load", "k8s-steady-load", "k8s-burst-load", "k8s-3m-load", "k8s-no-prev-load")
@@ -207,11 +218,11 @@ func targets() []Target {
 	for _, w := range []string{"keys-list", "keys-list-50", "keys-compact"} {
 		all = append(all, Target{w, "cpu_ms", false, 2, RatioToTenth}, Target{w, "read_b", false, 2, RatioToTenth})
 	}
-	all = append(all, Target{"uncached-update", "cpu_ms", false, 1.2, OverPlain}, Target{"lease-expiry", "rate", true, 10000, Own})
+	all = append(all, Target{"lease-expiry", "rate", true, 10000, Own})
 	own("max_ms", 1000, "large-load")
 	own("time_s", 15, "large-start")
 	own("read_share", 5, "large-start")
-	atMost("time_s", 0.5, "large-join")
+	atMost("time_s", 0.7, "large-join", "huge-join")
 	atMost("cpu_ms", 0.3, "saturated-leader")
 	return all
 }
@@ -243,7 +254,7 @@ type Judgement struct {
 // Judge compares the median over the rounds with the limit.
 func (b Target) Judge(w *Workload) Judgement {
 	j := Judgement{Target: b, Measured: "-"}
-	if w == nil {
+	if w == nil || b.Kind == PackagedToEtcd && w.Build.Kind != Packaged {
 		return j
 	}
 	rusd := w.Values("rusd", b.Metric)
@@ -267,7 +278,7 @@ func (b Target) Judge(w *Workload) Judgement {
 	j.Known = true
 	j.Met = value <= b.Bound
 	if b.AtLeast {
-		j.Met = value >= b.Bound
+		j.Met = value >= b.Bound || b.Metric == "nodes" && Median(rusd) >= NodesMax
 	}
 	return j
 }

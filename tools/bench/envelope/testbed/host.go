@@ -10,6 +10,7 @@ import (
 	"os"
 	"os/exec"
 	"runtime"
+	"sync/atomic"
 	"syscall"
 	"time"
 
@@ -35,7 +36,8 @@ type Host struct {
 	work   chan func()
 	closed chan struct{}
 	tun    *os.File
-	cgroup string // empty without a CPU quota
+	cgroup string       // empty without a CPU quota
+	syncs  atomic.Int64 // that were delayed
 }
 
 func newHost(ip net.IP, limits Limits) (*Host, error) {
@@ -60,7 +62,7 @@ func newHost(ip net.IP, limits Limits) (*Host, error) {
 		if h.tun, err = openTun(ip); err != nil || limits.Fsync == 0 {
 			return err
 		}
-		return DelaySyncs(limits.Fsync)
+		return DelaySyncs(limits.Fsync, &h.syncs)
 	})
 	if err == nil && limits.Cores > 0 {
 		h.cgroup, err = createCgroup(limits.Cores)

@@ -75,6 +75,9 @@ func TestSyncsAreDelayedAndSucceed(t *testing.T) {
 			t.Errorf("%s took %v", call, took)
 		}
 	}
+	if count := n.Hosts[0].syncs.Load(); count != 2 {
+		t.Errorf("%d syncs were counted", count)
+	}
 }
 
 func TestTheQuotaThrottlesAProgram(t *testing.T) {

@@ -2,6 +2,7 @@ package testbed
 
 import (
 	"fmt"
+	"sync/atomic"
 	"time"
 	"unsafe"
 
@@ -26,8 +27,8 @@ type response struct {
 }
 
 // DelaySyncs delays the syncCalls of the calling thread and of all programs that it starts. It uses seccomp user notification: the kernel
-// suspends such a call until this process lets it continue. Other calls run at full speed.
-func DelaySyncs(delay time.Duration) error {
+// suspends such a call until this process lets it continue. Other calls run at full speed. It adds each such call to count.
+func DelaySyncs(delay time.Duration, count *atomic.Int64) error {
 	if err := unix.Prctl(unix.PR_SET_NO_NEW_PRIVS, 1, 0, 0, 0); err != nil { // without it only root may install a filter
 		return err
 	}
@@ -45,13 +46,13 @@ func DelaySyncs(delay time.Duration) error {
 	if errno != 0 {
 		return fmt.Errorf("installing a seccomp filter (needs Linux 5.19): %w", errno)
 	}
-	go resumeSyncs(listener, delay)
+	go resumeSyncs(listener, delay, count)
 	return nil
 }
 
 // resumeSyncs lets each suspended call continue after the delay, until the last user of the filter has exited. Concurrent calls wait
 // concurrently.
-func resumeSyncs(listener uintptr, delay time.Duration) {
+func resumeSyncs(listener uintptr, delay time.Duration, count *atomic.Int64) {
 	defer unix.Close(int(listener))
 	type suspended struct {
 		id  uint64
@@ -75,6 +76,7 @@ func resumeSyncs(listener uintptr, delay time.Duration) {
 		case polled[0].Revents&unix.POLLIN != 0:
 			var call notification
 			if _, _, errno := unix.Syscall(unix.SYS_IOCTL, listener, unix.SECCOMP_IOCTL_NOTIF_RECV, uintptr(unsafe.Pointer(&call))); errno == 0 {
+				count.Add(1)
 				queue = append(queue, suspended{call.id, time.Now().Add(delay)})
 			}
 		case polled[0].Revents&unix.POLLHUP != 0:
