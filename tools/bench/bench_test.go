@@ -266,8 +266,9 @@ func TestAnEventStandsForTheSkippedUpdatesOfItsPod(t *testing.T) {
 
 func TestOnlyANumberOfNodesThatWasHeldIsReported(t *testing.T) {
 	for _, c := range []struct{ briefly, lastingly, want int }{{200000, 200000, 100000}, {30000, 30000, 29687}, {100000, 80000, 72250}, {0, 0, 0}, {9000, 0, 0}} {
+		attempts := 0
 		sample, err := mostNodes(100000, time.Second, time.Minute, func(nodes int, duration time.Duration) (report.Sample, error) {
-			if nodes > c.briefly || duration == time.Minute && nodes > c.lastingly {
+			if attempts++; attempts == 1 || nodes > c.briefly || duration == time.Minute && nodes > c.lastingly { // the first one stalls
 				return nil, kube.ErrOverloaded
 			}
 			return report.Sample{"nodes": float64(nodes)}, nil

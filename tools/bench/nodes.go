@@ -32,7 +32,11 @@ func nodeLeases() Scenario {
 func mostNodes(most int, step, hold time.Duration, try func(nodes int, duration time.Duration) (report.Sample, error)) (report.Sample, error) {
 	least, good := max(most/200, 1), 0
 	for nodes, bad := most, most; bad-good > max(bad/20, least); nodes = (good + bad) / 2 {
-		switch _, err := try(nodes, step); {
+		_, err := try(nodes, step)
+		if errors.Is(err, kube.ErrOverloaded) { // one stall of the machine fails a short step, and the search would never return above it
+			_, err = try(nodes, step)
+		}
+		switch {
 		case err == nil:
 			good = nodes
 		case errors.Is(err, kube.ErrOverloaded):

@@ -83,7 +83,7 @@ func (f *Fleet) Renew(ctx context.Context, watchEndpoint string, duration, limit
 		return nil, err
 	}
 	go func() { fail(f.receive(w.stream, first)) }()
-	go func() { fail(overloaded(f.compactEvery(ctx, min(duration/4, time.Minute), first))) }()
+	go func() { fail(overloaded(f.compactEvery(ctx, min(max(duration/4, time.Second), time.Minute), first))) }()
 	latencies := make([]float64, max(1, int(float64(len(f.all))*duration.Seconds()/renewInterval.Seconds())))
 	if err := f.send(ctx, fail, latencies, limit); err != nil {
 		fail(overloaded(err))
