@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# `make bench MODE=...`: builds what a measurement needs, and runs it. docs/performance.md has more.
+# `make bench MODE=...`: builds what a measurement needs, and runs it. See tools/bench/README.md.
 #
 #   (none)     etcd and rusd side by side, with targets
 #   list       the workloads that ONLY can select
@@ -7,11 +7,12 @@
 #   scale      150,000 pods against a tenth of them; ONLY=keys,large,uncached,overload selects others
 #   publish    measures the packaged binary, and writes docs/benchmarks.md and the README's figures
 #   envelope   slow networks, disks and CPUs; writes docs/envelope.md unless ONLY selects cells
+#   failovers  the same cells: medians of seven failovers after a kill, and after a silent loss
 #   micro      the storage alone
 #   timeline   the latency of each step of a put
 #
-# Variables: ONLY, ROUNDS, SEED, PODS, KEYS, HOLD, LAUNCHER, RUSD_ONLY=1, BUMP=1 and FAILOVERS.
-# RUSD_BIN is the binary in place of target/release/rusd, and BEFORE adds an earlier one.
+# Variables: ONLY, ROUNDS, SEED, PODS, KEYS, HOLD, LAUNCHER, RUSD_ONLY=1, BUMP=1, FAILOVERS and
+# PARALLEL. RUSD_BIN is the binary in place of target/release/rusd, and BEFORE adds an earlier one.
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
 flags=()
@@ -51,13 +52,16 @@ case ${1:-} in
     quick) build && measure "$bin" -quick ;;
     scale) build && ONLY=${ONLY:-scale} measure "$bin" ;;
     publish) publish ;;
-    envelope)
+    envelope | failovers)
+        [ "$1" = envelope ] || { flags+=(-failover-only) && FAILOVERS=${FAILOVERS:-7}; }
         build
         tools/build.sh etcd envelope
         pass -only "${ONLY:-}"
         [ -n "${ONLY:-}" ] || pass -out docs/envelope.md
         pass -seed "${SEED:-}"
         pass -failovers "${FAILOVERS:-}"
+        pass -parallel "${PARALLEL:-}"
+        pass -before "${BEFORE:-}"
         tools/bin/envelope -rusd "$bin" "${flags[@]}"
         ;;
     micro)

@@ -222,7 +222,9 @@ func (r *Round) setUp(s Scenario, from *seed) (err error) {
 		r.cleanups = append(r.cleanups, r.cluster.Remove)
 	}
 	if err == nil && (s.SyncDelay > 0 || s.CountSyncs) {
-		r.cluster.Confine = func() error { return testbed.DelaySyncs(r.scaled(s.SyncDelay), &r.syncs) }
+		r.cluster.Confine = func() error {
+			return testbed.DelaySyncs(func() time.Duration { r.syncs.Add(1); return r.scaled(s.SyncDelay) })
+		}
 	}
 	if err == nil && s.TLS {
 		err = r.secure()

@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"log"
 	"slices"
 	"strings"
 	"time"
@@ -12,18 +13,19 @@ import (
 	"rusd/tools/bench/report"
 )
 
+const publishedFailoversMin = 7
+
+// losses are the two ways in which the leader goes.
+var losses = []struct{ phase, title string }{{phaseFailover, "kill"}, {phaseSilentLoss, "silent loss"}}
+
 // measureFailovers runs one trial of each server in each cell, and returns their table. There is no verdict, but rusd must pass every phase.
 func measureFailovers(ctx context.Context, o options, cells []cell) (table string, failed, err error) {
 	results := make([][]*result, len(cells))
-	slots := make(chan struct{}, o.parallel)
-	err = concurrently(len(cells), func(i int) (err error) {
-		_ = pause(ctx, time.Duration(i)*time.Second) // staggered, so that the cells' bursts of CPU don't coincide
-		slots <- struct{}{}
-		defer func() { <-slots }()
-		if ctx.Err() == nil {
-			results[i], err = runRound(ctx, o, cells[i], 1)
-		}
-		return cmp.Or(ctx.Err(), err)
+	err = eachCell(ctx, o, cells, func(ctx context.Context, i int) (err error) {
+		began := time.Now()
+		results[i], err = runRound(ctx, o, cells[i], 1)
+		log.Printf("%s: %.0f s", cells[i].name, time.Since(began).Seconds())
+		return err
 	})
 	if err != nil {
 		return "", nil, err
@@ -40,31 +42,43 @@ func measureFailovers(ctx context.Context, o options, cells []cell) (table strin
 	return failoverTable(o.servers, cells, results), failed, nil
 }
 
-// failoverTable has a row for each server in each cell. The first server is etcd.
+// failoverTable has a row for each cell, and names those in which rusd's median is above etcd's.
 func failoverTable(servers []server, cells []cell, results [][]*result) string {
-	var rows strings.Builder
-	rows.WriteString("| cell | conditions | server | failovers | median s (range) | elections | median / etcd's |\n|---|---|---|---:|---:|---:|---:|\n")
-	for i, c := range cells {
-		etcd := results[i][0].failoverSecs()
-		for j, s := range servers {
-			secs := results[i][j].failoverSecs()
-			head, ratio := "| | |", ""
-			if j == 0 {
-				head = fmt.Sprintf("| %s | %s |", c.name, c.conditions())
-			} else if len(etcd) > 0 && len(secs) > 0 {
-				ratio = fmt.Sprintf("%.2f ", report.Median(secs)/report.Median(etcd))
-			}
-			fmt.Fprintf(&rows, "%s %s | %d | %s | %d | %s|\n", head, s.name, len(secs), medianAndRange("%.2f", secs), results[i][j].elections.failover, ratio)
+	var rows, notes strings.Builder
+	fmt.Fprintf(&rows, "Each figure is the median of %d failovers, with their range.\n\n| cell |", cells[0].failovers)
+	for _, loss := range losses {
+		for _, s := range servers {
+			fmt.Fprintf(&rows, " %s: %s |", loss.title, s.name)
 		}
 	}
-	return rows.String()
-}
-
-func (r *result) failoverSecs() (secs []float64) {
-	for _, took := range r.failovers {
-		secs = append(secs, took.Seconds())
+	fmt.Fprintf(&rows, "\n|---|%s\n", strings.Repeat("---:|", len(losses)*len(servers)))
+	slower, elections := map[string][]string{}, make([]int, len(servers))
+	for i, c := range cells {
+		fmt.Fprintf(&rows, "| %s |", c.name)
+		for _, loss := range losses {
+			etcd := results[i][0].failoverSecs[loss.phase]
+			for j, s := range servers {
+				secs := results[i][j].failoverSecs[loss.phase]
+				text := medianAndRange("%.2f", secs)
+				if s.name == "rusd" && len(etcd) > 0 && (len(secs) == 0 || report.Median(secs) > report.Median(etcd)) {
+					text, slower[loss.phase] = "**"+text+"**", append(slower[loss.phase], "`"+c.name+"`")
+				}
+				if len(secs) < c.failovers {
+					fmt.Fprintf(&notes, "- In `%s`, %s completed only %d after a %s.\n", c.name, s.name, len(secs), loss.title)
+				}
+				fmt.Fprintf(&rows, " %s |", text)
+			}
+		}
+		rows.WriteString("\n")
+		for j := range servers {
+			elections[j] += results[i][j].elections.failover
+		}
 	}
-	return secs
+	for _, loss := range losses {
+		fmt.Fprintf(&rows, "\n- After a %s, rusd is slower in %s.", loss.title, cmp.Or(strings.Join(slower[loss.phase], ", "), "no cell"))
+	}
+	fmt.Fprintf(&rows, "\n- etcd needed %d elections, and rusd %d.\n", elections[0], elections[len(servers)-1])
+	return rows.String() + notes.String()
 }
 
 func medianAndRange(format string, values []float64) string {

@@ -4,7 +4,6 @@ import (
 	"slices"
 	"strings"
 	"testing"
-	"time"
 )
 
 func phaseNames(c cell) (names []string) {
@@ -18,7 +17,7 @@ func TestTheClusterIsRestoredBetweenFailovers(t *testing.T) {
 	if got := strings.Join(phaseNames(cell{failovers: 2}), " "); !strings.HasSuffix(got, "lease failover rejoin place calm failover snapshot verify") {
 		t.Error(got)
 	}
-	if got := strings.Join(phaseNames(cell{failovers: 2, failoverOnly: true}), " "); got != "found rejoin place calm failover rejoin place calm failover verify" {
+	if got := strings.Join(phaseNames(cell{failovers: 1, failoverOnly: true}), " "); got != "found rejoin place calm failover rejoin place calm silent-loss verify" {
 		t.Error(got)
 	}
 	if once, fault := (cell{failovers: 1}), (cell{failovers: 3, fault: stalledQuorum}); len(once.phases()) != len(phases) || slices.Contains(phaseNames(fault), phaseRejoin) {
@@ -26,22 +25,14 @@ func TestTheClusterIsRestoredBetweenFailovers(t *testing.T) {
 	}
 }
 
-func failingOver(seconds ...time.Duration) *result {
-	r := *clean
-	for _, s := range seconds {
-		r.failovers = append(r.failovers, s*time.Second)
-	}
-	return &r
-}
-
-func TestSeveralFailoversHaveAMedianAndARange(t *testing.T) {
-	text := table([]outcome{{cell{name: "far"}, []round{{failingOver(9, 1, 2), failingOver(3)}}}})
-	if !strings.Contains(text, "| 2.0 (1.0-9.0) |") || !strings.Contains(text, "| 3.0 |") {
-		t.Error(text)
-	}
-	servers := []server{{name: "etcd"}, {name: "before"}, {name: "rusd"}}
-	text = failoverTable(servers, []cell{{name: "far", rtt: 300 * ms}}, [][]*result{{failingOver(9, 1, 2), failingOver(), failingOver(3, 3)}})
-	for _, want := range []string{"| far | RTT 300 ms | etcd | 3 | 2.00 (1.00-9.00) | 1 | |", "| before | 0 | - | 1 | |", "| rusd | 2 | 3.00 (3.00-3.00) | 1 | 1.50 |"} {
+func TestTheFailoverTableNamesSlowerMediansAndMissingSamples(t *testing.T) {
+	etcd := &result{failoverSecs: map[string][]float64{phaseFailover: {9, 1, 2}, phaseSilentLoss: {4, 4}}}
+	rusd := &result{failoverSecs: map[string][]float64{phaseFailover: {3, 3, 3}, phaseSilentLoss: {1, 4, 9}}}
+	text := failoverTable([]server{{name: "etcd"}, {name: "rusd"}}, []cell{{name: "far", failovers: 3}}, [][]*result{{etcd, rusd}})
+	for _, want := range []string{
+		"| far | 2.00 (1.00-9.00) | **3.00 (3.00-3.00)** | 4.00 (4.00-4.00) | 4.00 (1.00-9.00) |",
+		"kill, rusd is slower in `far`.", "silent loss, rusd is slower in no cell.", "etcd completed only 2 after a silent loss",
+	} {
 		if !strings.Contains(text, want) {
 			t.Errorf("no %q in\n%s", want, text)
 		}

@@ -108,7 +108,8 @@ func (c cell) phases() []phase {
 	at := slices.IndexFunc(phases, func(p phase) bool { return p.name == phaseFailover })
 	another := []phase{{phaseRejoin, (*trial).rejoin}, {phasePlace, (*trial).place}, {"calm", (*trial).calm}, phases[at]}
 	if c.failoverOnly {
-		return slices.Concat(phases[:1], slices.Repeat(another, c.failovers), phases[len(phases)-1:])
+		both := slices.Concat(another, another[:len(another)-1], []phase{{phaseSilentLoss, (*trial).silentLoss}})
+		return slices.Concat(phases[:1], slices.Repeat(both, c.failovers), phases[len(phases)-1:])
 	}
 	return slices.Concat(phases[:at+1], slices.Repeat(another, max(c.failovers-1, 0)), phases[at+1:])
 }
@@ -143,7 +144,7 @@ func (c cell) largeBytes() int { return 1000 * cmp.Or(c.largeKB, 1000) }
 // phaseTimeout is at least twice what the longest phase takes with etcd. It also ranks cells by how long they run.
 func (c cell) phaseTimeout() time.Duration {
 	timeout := time.Minute + 60*c.fsync + 20*c.rtt
-	if c.mbits > 0 {
+	if c.mbits > 0 && !c.failoverOnly {
 		timeout += time.Duration(float64(6*c.largeBytes()*8) / c.mbits * float64(time.Microsecond))
 	}
 	return timeout

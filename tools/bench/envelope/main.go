@@ -1,5 +1,5 @@
 // Command envelope checks that rusd stays available wherever etcd does. It runs three members of each, with the same flags, under a grid of
-// network, disk and CPU conditions, prints a Markdown table, and fails if rusd does worse. docs/envelope.md describes the method.
+// network, disk and CPU conditions, prints a Markdown table, and fails if rusd does worse. tools/bench/README.md has the method.
 package main
 
 import (
@@ -37,7 +37,7 @@ func main() {
 	rusd := flag.String("rusd", "target/release/rusd", "the rusd to test")
 	before := flag.String("before", "", "an earlier rusd that runs at the same time; needs -failover-only")
 	flag.IntVar(&o.failovers, "failovers", 1, "number of times that the leader is killed in each trial")
-	flag.BoolVar(&o.failoverOnly, "failover-only", false, "measure only the failovers, in one round and without a verdict")
+	flag.BoolVar(&o.failoverOnly, "failover-only", false, "time so many failovers after a kill, and as many after a silent loss, without a verdict")
 	flag.StringVar(&o.only, "only", "", "names of cells or shell patterns, separated by commas; empty: all")
 	flag.BoolVar(&o.corners, "corners", false, "run only the corner cells, which suit a debug build")
 	flag.BoolVar(&o.list, "list", false, "list the cells and exit")
@@ -45,7 +45,7 @@ func main() {
 	flag.Uint64Var(&o.seed, "seed", 0, "seed for jitter, packet loss and values; 0: random")
 	flag.StringVar(&o.dir, "dir", "target/envelope", "parent directory for data and logs")
 	flag.BoolVar(&o.keep, "keep", false, "keep the members' logs even if the run passes")
-	flag.StringVar(&o.out, "out", "", "Markdown page whose table is replaced; needs the whole grid, or -failover-only")
+	flag.StringVar(&o.out, "out", "", "Markdown page whose table is replaced; needs the whole grid")
 	flag.BoolVar(&o.verbose, "v", false, "log each phase")
 	flag.Parse()
 	log.SetFlags(0)
@@ -91,8 +91,10 @@ func run(ctx context.Context, o options) (err error) {
 		return errors.New("the cells with a fault measure no failover")
 	case o.parallel < 1 || o.failovers < 1:
 		return errors.New("-parallel and -failovers must be positive")
-	case o.out != "" && !o.failoverOnly && len(cells) < len(grid):
+	case o.out != "" && (o.only != "" || o.corners):
 		return errors.New("-out needs the whole grid")
+	case o.out != "" && o.failoverOnly && o.failovers < publishedFailoversMin:
+		return fmt.Errorf("-out needs at least %d failovers", publishedFailoversMin)
 	case o.out != "":
 		if _, _, err := page.splitPage(o.out); err != nil {
 			return err
@@ -158,16 +160,25 @@ func probe(cells []cell) error {
 	return network.Close()
 }
 
-// runGrid runs the cells, the slowest first, and returns their outcomes in the given order.
+// runGrid returns the outcomes of the cells.
 func runGrid(ctx context.Context, o options, cells []cell) ([]outcome, error) {
+	outcomes := make([]outcome, len(cells))
+	return outcomes, eachCell(ctx, o, cells, func(ctx context.Context, i int) error {
+		outcomes[i].cell = cells[i]
+		return runCell(ctx, o, &outcomes[i])
+	})
+}
+
+// eachCell runs several cells at a time, the slowest first.
+func eachCell(ctx context.Context, o options, cells []cell, run func(ctx context.Context, i int) error) error {
 	ctx, abort := context.WithCancelCause(ctx)
 	defer abort(nil)
-	outcomes, order := make([]outcome, len(cells)), make([]*outcome, len(cells))
-	for i, c := range cells {
-		outcomes[i].cell, order[i] = c, &outcomes[i]
+	order := make([]int, len(cells))
+	for i := range order {
+		order[i] = i
 	}
-	slices.SortStableFunc(order, func(a, b *outcome) int { return cmp.Compare(b.cell.phaseTimeout(), a.cell.phaseTimeout()) })
-	queue := make(chan *outcome, len(order))
+	slices.SortStableFunc(order, func(a, b int) int { return cmp.Compare(cells[b].phaseTimeout(), cells[a].phaseTimeout()) })
+	queue := make(chan int, len(order))
 	for _, next := range order {
 		queue <- next
 	}
@@ -178,13 +189,13 @@ func runGrid(ctx context.Context, o options, cells []cell) ([]outcome, error) {
 			if ctx.Err() != nil {
 				break
 			}
-			if err := runCell(ctx, o, next); err != nil {
-				abort(fmt.Errorf("%s: %w", next.cell.name, err))
+			if err := run(ctx, next); err != nil {
+				abort(fmt.Errorf("%s: %w", cells[next].name, err))
 			}
 		}
 		return nil
 	})
-	return outcomes, context.Cause(ctx)
+	return context.Cause(ctx)
 }
 
 // runCell adds rounds to the outcome until the cell is decided.

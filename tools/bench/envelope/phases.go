@@ -27,6 +27,7 @@ const (
 )
 
 const phaseFound, phasePlace, phaseFailover, phaseRejoin, phaseVerify = "found", "place", "failover", "rejoin", "verify"
+const phaseSilentLoss = "silent-loss"
 
 // phase is one step of a trial. Requests are retried until the phase times out, as a client would retry them.
 type phase struct {
@@ -210,22 +211,37 @@ func keepAlive(ctx context.Context, m *member) error {
 	return fmt.Errorf("lease on %s: %w", m.name, err)
 }
 
-// failover kills the leader, and measures the time until a write is acknowledged. The attempts overlap, because a member may hold a write
+func (t *trial) failover(ctx context.Context) error { return t.replaceLeader(ctx, phaseFailover) }
+
+// silentLoss is like a power cut: not even the end of a connection tells the others that the leader is gone.
+func (t *trial) silentLoss(ctx context.Context) error { return t.replaceLeader(ctx, phaseSilentLoss) }
+
+// attemptInterval is the resolution of a failover time. It grows, so that the waiting writes do not become a load of their own.
+func (c cell) attemptInterval(elapsed time.Duration) time.Duration {
+	if !c.failoverOnly {
+		return pollInterval
+	}
+	return max(20*ms, elapsed/50)
+}
+
+// replaceLeader kills the leader, and measures the time until a write is acknowledged. The attempts overlap, because a member may hold a write
 // that it forwarded to the dead leader until the request times out.
-func (t *trial) failover(ctx context.Context) error {
+func (t *trial) replaceLeader(ctx context.Context, phase string) error {
 	leader, _, err := t.roles(ctx)
 	t.countTerms(&t.result.elections.unprovoked)
 	if err != nil {
 		return err
 	}
 	killed := time.Now()
+	leader.host.Silence(phase == phaseSilentLoss)
+	defer leader.host.Silence(false)
 	t.kill(leader)
 	attempts, stop := context.WithCancel(ctx)
 	defer stop()
 	var first sync.Once
 	var took time.Duration
 	var pending sync.WaitGroup
-	for i, survivors := 0, t.running(); pause(attempts, pollInterval) == nil; i++ {
+	for i, survivors := 0, t.running(); pause(attempts, t.cell.attemptInterval(time.Since(killed))) == nil; i++ {
 		pending.Go(func() {
 			if t.putOnce(attempts, survivors[i%len(survivors)], t.newPut(smallBytes)) == nil {
 				first.Do(func() { took = time.Since(killed) })
@@ -237,16 +253,34 @@ func (t *trial) failover(ctx context.Context) error {
 	if took == 0 {
 		return errors.New("no write was acknowledged after the leader was killed")
 	}
-	t.result.failovers = append(t.result.failovers, took)
+	t.result.failoverSecs[phase] = append(t.result.failoverSecs[phase], took.Seconds())
 	return nil
 }
 
 // rejoin restarts the killed member, and waits until all members serve.
 func (t *trial) rejoin(ctx context.Context) error {
+	if err := t.restart(ctx); err != nil {
+		return err
+	}
+	return concurrently(len(t.members), func(i int) error {
+		_, err := t.write(ctx, t.members[i])
+		return err
+	})
+}
+
+// restart waits until the killed member knows the leader. Its start needs dozens of syncs, which a run that only times failovers does not delay.
+func (t *trial) restart(ctx context.Context) error {
+	for i, m := range t.members {
+		if m.process == nil && t.cell.failoverOnly {
+			m.host.SetFsync(0)
+			defer m.host.SetFsync(t.cell.limits(i).Fsync)
+		}
+	}
 	if err := t.startAll(); err != nil {
 		return err
 	}
-	return t.found(ctx)
+	_, _, err := t.roles(ctx)
+	return err
 }
 
 // calm lets the leader establish itself. The pause is random, so that the next kill has no fixed distance from a heartbeat.

@@ -3,6 +3,7 @@ package main
 import (
 	"fmt"
 	"os"
+	"slices"
 	"strings"
 
 	"rusd/tools/bench/report"
@@ -16,21 +17,20 @@ var (
 	failoverMarkers = markers{"<!-- failovers: begin -->\n", "<!-- failovers: end -->"}
 )
 
-// table returns the results in Markdown: a row for each server in each cell, and a list of every failure in any round.
+// table returns the results in Markdown: a row for each cell, and a list of every failure in any round.
 func table(outcomes []outcome) string {
 	var rows, notes strings.Builder
-	rows.WriteString("| cell | conditions | server | failed phases | elections | failover s | write ms | verdict |\n|---|---|---|---|---|---:|---:|---|\n")
+	rows.WriteString("| cell | conditions | elections | write ms |\n|---|---|---|---:|\n")
+	passed := 0
 	for _, o := range outcomes {
 		var etcd, rusd []*result
 		note := func(format string, args ...any) {
 			fmt.Fprintf(&notes, "- `%s`%s\n", o.cell.name, fmt.Sprintf(format, args...))
 		}
-		word := "pass"
-		if v, reason := judge(o.rounds); v != pass {
-			word = "**FAIL**"
-			note(": %s", reason)
-		} else if o.hadDeficit() {
-			word = "pass, see below"
+		if v, reason := judge(o.rounds); v == pass {
+			passed++
+		} else {
+			note(": **FAIL**: %s", reason)
 		}
 		for i, r := range o.rounds {
 			etcd, rusd = append(etcd, r.etcd), append(rusd, r.rusd)
@@ -41,21 +41,29 @@ func table(outcomes []outcome) string {
 				note(", round %d, etcd: %s", i+1, violation)
 			}
 		}
-		fmt.Fprintf(&rows, "| %s | %s | etcd | %s | |\n", o.cell.name, o.cell.conditions(), columns(etcd, len(o.cell.phases())))
-		fmt.Fprintf(&rows, "| | | rusd | %s | %s |\n", columns(rusd, len(o.cell.phases())), word)
+		var elections, writes []string
+		for i, results := range [][]*result{etcd, rusd} {
+			failed, counts, writeMs := columns(results, len(o.cell.phases()))
+			if failed != "none" {
+				note(": %s failed %s.", []string{"etcd", "rusd"}[i], failed)
+			}
+			elections, writes = append(elections, counts), append(writes, writeMs)
+		}
+		both := func(figures []string) string { return strings.Join(slices.Compact(figures), " / ") }
+		fmt.Fprintf(&rows, "| %s | %s | %s | %s |\n", o.cell.name, o.cell.conditions(), both(elections), both(writes))
 	}
 	more, fewer, _ := electionBias(outcomes)
-	fmt.Fprintf(&rows, "\nIn the first rounds, rusd needed more elections than etcd in %d of %d cells, and fewer in %d.\n", more, len(outcomes), fewer)
+	fmt.Fprintf(&rows, "\n%d of %d cells pass. In the first rounds, rusd needed more elections than etcd in %d, and fewer in %d.\n", passed, len(outcomes), more, fewer)
 	if notes.Len() > 0 {
 		rows.WriteString("\n" + notes.String())
 	}
 	return rows.String()
 }
 
-// columns returns the failed phases and the elections of each round, and the median failover time and write latency of all rounds.
-func columns(results []*result, phaseCount int) string {
+// columns returns the failed phases and the elections of each round, and the median write latency of all rounds.
+func columns(results []*result, phaseCount int) (phases, elections, write string) {
 	var failed, counts []string
-	var failoverSecs, writeMs []float64
+	var writeMs []float64
 	anyFailed := false
 	for _, r := range results {
 		names := []string{"none"}
@@ -74,13 +82,12 @@ func columns(results []*result, phaseCount int) string {
 			count = "-" // no member reported a term
 		}
 		counts = append(counts, count)
-		failoverSecs = append(failoverSecs, r.failoverSecs()...)
 		writeMs = append(writeMs, r.writeMs...)
 	}
 	if !anyFailed {
 		failed = failed[:1]
 	}
-	return strings.Join([]string{strings.Join(failed, "; "), strings.Join(counts, "; "), medianAndRange("%.1f", failoverSecs), median("%.0f", writeMs)}, " | ")
+	return strings.Join(failed, "; "), strings.Join(counts, "; "), median("%.0f", writeMs)
 }
 
 func median(format string, values []float64) string {

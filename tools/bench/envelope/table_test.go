@@ -10,8 +10,9 @@ import (
 func TestTheTableShowsEveryRoundOfACellThatPassed(t *testing.T) {
 	text := table([]outcome{{cell{name: "far", rtt: 300 * ms}, []round{{clean, noLarge}, {splitVote, clean}, {clean, clean}}}})
 	for _, want := range []string{
-		"| far | RTT 300 ms | etcd | none | 1+1+0; 1+2+0; 1+1+0 | - | - | |\n",
-		"| | | rusd | large; none; none | 1+1+0; 1+1+0; 1+1+0 | - | - | pass, see below |\n",
+		"| far | RTT 300 ms | 1+1+0; 1+2+0; 1+1+0 / 1+1+0; 1+1+0; 1+1+0 | - |\n",
+		"1 of 1 cells pass.",
+		"- `far`: rusd failed large; none; none.\n",
 		"- `far`, round 1, rusd: large failed: timeout\n",
 	} {
 		if !strings.Contains(text, want) {

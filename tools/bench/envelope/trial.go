@@ -41,12 +41,12 @@ func (e elections) total() int { return e.founding + e.failover + e.unprovoked }
 
 // result is what one server did in one trial.
 type result struct {
-	passed     []string // names of phases
-	failed     []failure
-	violations []string // what must never happen, whatever the other server does
-	elections  elections
-	failovers  []time.Duration
-	writeMs    []float64 // small writes through the leader
+	passed       []string // names of phases
+	failed       []failure
+	violations   []string // what must never happen, whatever the other server does
+	elections    elections
+	failoverSecs map[string][]float64 // by phase
+	writeMs      []float64            // small writes through the leader
 }
 
 type failure struct{ phase, reason string }
@@ -80,6 +80,7 @@ func runTrial(ctx context.Context, s server, c cell, dir string, seed uint64, lo
 		return nil, errors.Join(err, cl.close())
 	}
 	t := &trial{cluster: cl, cell: c, log: logger, counted: s.firstTerm - 1, random: rand.New(rand.NewPCG(seed, 0)), acked: map[string][]byte{}}
+	t.result.failoverSecs = map[string][]float64{}
 	for _, p := range c.phases() {
 		// The last phase looks for lost writes, which matters most after failures.
 		if ctx.Err() != nil || (len(t.result.failed) >= failedPhasesMax && p.name != phaseVerify) {
@@ -105,7 +106,7 @@ func (t *trial) runPhase(ctx context.Context, p phase) bool {
 	switch p.name {
 	case phaseFound, phasePlace:
 		counter = &t.result.elections.founding
-	case phaseFailover, phaseFault, phaseLoseOne:
+	case phaseFailover, phaseSilentLoss, phaseFault, phaseLoseOne:
 		counter = &t.result.elections.failover
 	}
 	t.countTerms(counter)

@@ -33,11 +33,12 @@ type Limits struct {
 type Host struct {
 	IP net.IP // its address in the Network
 
+	silent atomic.Bool
 	work   chan func()
 	closed chan struct{}
 	tun    *os.File
 	cgroup string       // empty without a CPU quota
-	syncs  atomic.Int64 // that were delayed
+	fsync  atomic.Int64 // the current delay
 }
 
 func newHost(ip net.IP, limits Limits) (*Host, error) {
@@ -62,7 +63,8 @@ func newHost(ip net.IP, limits Limits) (*Host, error) {
 		if h.tun, err = openTun(ip); err != nil || limits.Fsync == 0 {
 			return err
 		}
-		return DelaySyncs(limits.Fsync, &h.syncs)
+		h.SetFsync(limits.Fsync)
+		return DelaySyncs(func() time.Duration { return time.Duration(h.fsync.Load()) })
 	})
 	if err == nil && limits.Cores > 0 {
 		h.cgroup, err = createCgroup(limits.Cores)
@@ -120,6 +122,12 @@ func (h *Host) Enter() error {
 	// The kernel returns a nice value as its distance from 20.
 	return errors.Join(unix.Setpriority(unix.PRIO_PROCESS, 0, 20-priority), unix.Setns(int(namespace.Fd()), unix.CLONE_NEWNET))
 }
+
+// SetFsync changes the delay of a host whose Limits have one.
+func (h *Host) SetFsync(delay time.Duration) { h.fsync.Store(int64(delay)) }
+
+// Silence drops all packets from and to the host, or ends that. Those that it has already sent still arrive.
+func (h *Host) Silence(silent bool) { h.silent.Store(silent) }
 
 // Disconnect drops all further packets from and to the host.
 func (h *Host) Disconnect() error { return h.tun.Close() }

@@ -2,12 +2,14 @@ package testbed
 
 import (
 	"bytes"
+	"context"
 	"errors"
 	"io"
 	"io/fs"
 	"net"
 	"os"
 	"path/filepath"
+	"syscall"
 	"testing"
 	"time"
 )
@@ -75,9 +77,6 @@ func TestSyncsAreDelayedAndSucceed(t *testing.T) {
 			t.Errorf("%s took %v", call, took)
 		}
 	}
-	if count := n.Hosts[0].syncs.Load(); count != 2 {
-		t.Errorf("%d syncs were counted", count)
-	}
 }
 
 func TestTheQuotaThrottlesAProgram(t *testing.T) {
@@ -103,5 +102,22 @@ func TestCloseKillsProgramsAndRemovesTheCgroup(t *testing.T) {
 	}
 	if _, err := os.Stat(n.Hosts[0].cgroup); !errors.Is(err, fs.ErrNotExist) {
 		t.Errorf("the cgroup is still there: %v", err)
+	}
+}
+
+func TestASilentHostDoesNotEvenRefuse(t *testing.T) {
+	n := newTestNetwork(t, Link{}, Limits{}, Limits{})
+	defer n.Close()
+	refuses := func(within time.Duration) bool {
+		ctx, cancel := context.WithTimeout(t.Context(), within)
+		defer cancel()
+		_, err := n.Hosts[0].Dial(ctx, Address(1).String()+":9")
+		return errors.Is(err, syscall.ECONNREFUSED)
+	}
+	if n.Hosts[1].Silence(true); refuses(200 * ms) {
+		t.Error("a silent host has answered")
+	}
+	if n.Hosts[1].Silence(false); !refuses(time.Minute) {
+		t.Error("the host stays silent")
 	}
 }

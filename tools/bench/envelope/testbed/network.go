@@ -5,7 +5,6 @@ import (
 	"errors"
 	"math/rand/v2"
 	"net"
-	"os"
 	"slices"
 	"time"
 )
@@ -39,7 +38,7 @@ func NewNetwork(limits []Limits, link func(from, to int) Link, seed uint64) (*Ne
 				routes = append(routes, route{target, &shaper{link: link(from, to), random: random}, make(chan packet, inFlightPackets)})
 			}
 		}
-		go forward(host.tun, routes)
+		go forward(host, routes)
 	}
 	return n, nil
 }
@@ -64,14 +63,14 @@ type packet struct {
 }
 
 // forward routes the packets of one host until its device is closed.
-func forward(tun *os.File, routes []route) {
+func forward(host *Host, routes []route) {
 	for _, r := range routes {
 		go r.deliver()
 		defer close(r.inFlight)
 	}
 	buffer := make([]byte, 1<<16)
 	for {
-		size, err := tun.Read(buffer)
+		size, err := host.tun.Read(buffer)
 		if err != nil {
 			return
 		}
@@ -80,7 +79,7 @@ func forward(tun *os.File, routes []route) {
 			continue // not IPv4
 		}
 		at := slices.IndexFunc(routes, func(r route) bool { return r.target.IP.Equal(buffer[destinationOffset:headerBytes]) })
-		if at < 0 {
+		if at < 0 || host.silent.Load() {
 			continue
 		}
 		if arrival, ok := routes[at].shaper.schedule(time.Now(), size); ok {
@@ -95,6 +94,8 @@ func forward(tun *os.File, routes []route) {
 func (r route) deliver() {
 	for p := range r.inFlight {
 		time.Sleep(time.Until(p.arrival))
-		_, _ = r.target.tun.Write(p.data) // fails only once the host is closed
+		if !r.target.silent.Load() {
+			_, _ = r.target.tun.Write(p.data) // fails only once the host is closed
+		}
 	}
 }

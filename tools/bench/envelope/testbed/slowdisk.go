@@ -2,7 +2,6 @@ package testbed
 
 import (
 	"fmt"
-	"sync/atomic"
 	"time"
 	"unsafe"
 
@@ -27,8 +26,8 @@ type response struct {
 }
 
 // DelaySyncs delays the syncCalls of the calling thread and of all programs that it starts. It uses seccomp user notification: the kernel
-// suspends such a call until this process lets it continue. Other calls run at full speed. It adds each such call to count.
-func DelaySyncs(delay time.Duration, count *atomic.Int64) error {
+// suspends such a call until this process lets it continue. Other calls run at full speed. delay is asked once for each sync.
+func DelaySyncs(delay func() time.Duration) error {
 	if err := unix.Prctl(unix.PR_SET_NO_NEW_PRIVS, 1, 0, 0, 0); err != nil { // without it only root may install a filter
 		return err
 	}
@@ -46,19 +45,19 @@ func DelaySyncs(delay time.Duration, count *atomic.Int64) error {
 	if errno != 0 {
 		return fmt.Errorf("installing a seccomp filter (needs Linux 5.19): %w", errno)
 	}
-	go resumeSyncs(listener, delay, count)
+	go resumeSyncs(listener, delay)
 	return nil
 }
 
 // resumeSyncs lets each suspended call continue after the delay, until the last user of the filter has exited. Concurrent calls wait
 // concurrently.
-func resumeSyncs(listener uintptr, delay time.Duration, count *atomic.Int64) {
+func resumeSyncs(listener uintptr, delay func() time.Duration) {
 	defer unix.Close(int(listener))
 	type suspended struct {
 		id  uint64
 		due time.Time
 	}
-	var queue []suspended // at most one entry for each thread of the programs, in the order of due
+	var queue []suspended // at most one entry for each thread of the programs, in the order of arrival
 	for {
 		for ; len(queue) > 0 && !time.Now().Before(queue[0].due); queue = queue[1:] {
 			resume := response{id: queue[0].id, flags: unix.SECCOMP_USER_NOTIF_FLAG_CONTINUE}
@@ -76,8 +75,7 @@ func resumeSyncs(listener uintptr, delay time.Duration, count *atomic.Int64) {
 		case polled[0].Revents&unix.POLLIN != 0:
 			var call notification
 			if _, _, errno := unix.Syscall(unix.SYS_IOCTL, listener, unix.SECCOMP_IOCTL_NOTIF_RECV, uintptr(unsafe.Pointer(&call))); errno == 0 {
-				count.Add(1)
-				queue = append(queue, suspended{call.id, time.Now().Add(delay)})
+				queue = append(queue, suspended{call.id, time.Now().Add(delay())})
 			}
 		case polled[0].Revents&unix.POLLHUP != 0:
 			return
