@@ -49,10 +49,10 @@ func (b Build) sentence() string {
 const cargoFormat = `
 ## A cargo build
 
-A ` + "`cargo`" + ` release build of the same commit ran in the same rounds of these workloads. It has no profile-guided optimization.
+A ` + "`cargo`" + ` release build of the same commit ran in the same rounds, without profile-guided optimization.
 
-| measure | packaged | cargo | cargo / packaged | cargo / etcd | workload |
-|---|---:|---:|---|---|---|
+| measure | packaged | cargo | cargo / packaged | cargo / etcd |
+|---|---:|---:|---|---|
 %s`
 
 // cargoSection compares a cargo build with the packaged binary. It returns a section for the page and a sentence for the README.
@@ -73,7 +73,7 @@ func cargoSection(r *Results, build Build) (section, sentence string) {
 			continue
 		}
 		toEtcd, _ := Ratios(w.Values("etcd", row.metric), cargo)
-		fmt.Fprintf(&rows, "| %s (%s) | %s | %s | %s | %s | `%s` |\n", row.title, MetricOf(row.metric).Unit, median(packaged), median(cargo), ratio, toEtcd, w.ID)
+		fmt.Fprintf(&rows, "| %s (%s) | %s | %s | %s | %s |\n", row.title, MetricOf(row.metric).Unit, median(packaged), median(cargo), ratio, toEtcd)
 		if row.metric == "cpu_ms" {
 			cpuRatios = append(cpuRatios, ratio.Median)
 		}

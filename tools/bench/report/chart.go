@@ -34,7 +34,7 @@ text { fill: #e6edf3 }
 }
 </style>
 <rect class="card" width="%[1]d" height="%[2]d" rx="6"/>
-<text class="head" x="%[3]d" y="26">rusd relative to etcd %[4]s</text>
+<text class="head" x="%[3]d" y="26">Cost relative to etcd %[4]s: shorter is better</text>
 %[5]s</svg>
 `
 
@@ -42,7 +42,7 @@ text { fill: #e6edf3 }
 func drawChart(shown []comparison) string {
 	longest := 1.0
 	for _, c := range shown {
-		longest = max(longest, c.ratio.Median)
+		longest = max(longest, c.cost())
 	}
 	var rows strings.Builder
 	bar := func(y int, server, class string, value float64, label string) {
@@ -53,20 +53,25 @@ func drawChart(shown []comparison) string {
 	}
 	for i, c := range shown {
 		y := chartHead + i*chartRow
-		better := "lower"
+		title := html.EscapeString(c.title)
 		if c.metric.Higher {
-			better = "higher"
+			title += fmt.Sprintf(` <tspan class="note">(%s, drawn as time per request)</tspan>`, ratio(c.ratio.Median))
 		}
-		fmt.Fprintf(&rows, `<text x="%d" y="%d">%s <tspan class="note">(%s is better)</tspan></text>`+"\n", chartMargin, y+12, html.EscapeString(c.title), better)
-		class, label := "rusd", ratio(c.ratio.Median)
-		if c.text == varies {
-			label = varies
-		}
+		fmt.Fprintf(&rows, `<text x="%d" y="%d">%s</text>`+"\n", chartMargin, y+12, title)
+		class, label := "rusd", ratio(c.cost())
 		if c.isLoss() {
 			class, label = "loss", label+", loss"
 		}
 		bar(y+20, "etcd", "etcd", 1, "1x")
-		bar(y+36, "rusd", class, c.ratio.Median, label)
+		bar(y+36, "rusd", class, c.cost(), label)
 	}
 	return fmt.Sprintf(chartFormat, chartWidth, chartHead+len(shown)*chartRow, chartMargin, html.EscapeString(shown[0].workload.Etcd), rows.String())
+}
+
+// cost is the ratio in the direction in which less is better.
+func (c comparison) cost() float64 {
+	if c.metric.Higher {
+		return 1 / max(c.ratio.Median, 0.001) // a rate of zero still needs a bar
+	}
+	return c.ratio.Median
 }

@@ -16,12 +16,11 @@ var copyRows = []publishedRow{
 const copyFormat = `
 ## Copying between clusters
 
-` + "`etcdctl make-mirror` copies pods between two etcds, and `rusd copy --follow`" + ` between two rusds. The source, the target and the
-copier share the machine. The first copy lasts until the target has every key. The lag lasts from the source's response until a watch
-on the target has that value or a later one. Each figure is the range of the rounds.
+` + "`etcdctl make-mirror` copies pods between two etcds, and `rusd copy --follow`" + ` between two rusds.
+Each figure is the range of the rounds.
 
-| measure | load | make-mirror | rusd copy | rusd copy / make-mirror | workload | rounds |
-|---|---|---:|---:|---|---|---:|
+| measure | load | make-mirror | rusd copy | rusd copy / make-mirror |
+|---|---|---:|---:|---|
 %s`
 
 // copySection renders the rows that were measured.
@@ -31,8 +30,8 @@ func copySection(r *Results) string {
 		if w := r.Workloads[row.workload]; w != nil {
 			c, _ := row.compare(w)
 			rusd := w.Values("rusd", row.metric)
-			fmt.Fprintf(&rows, "| %s (%s) | %s | %s | %s | %s | `%s` | %d |\n", row.title, c.metric.Unit, w.load(),
-				valueRange(w.Values("etcd", row.metric)), valueRange(rusd), c.result(), w.ID, len(rusd))
+			fmt.Fprintf(&rows, "| %s (%s) | %s | %s | %s | %s |\n", row.title, c.metric.Unit, w.load(),
+				valueRange(w.Values("etcd", row.metric)), valueRange(rusd), c.result())
 		}
 	}
 	if rows.Len() == 0 {

@@ -15,14 +15,11 @@ var estimatedRows = []publishedRow{
 const estimateFormat = `
 ## Estimate for larger machines
 
-More cores add threads for clients, but not for consensus or for the writer. The table has the measured CPU time of these serial stages
-for each put, with 1,000 clients. The consensus threads share Raft and apply, so they count together as one stage.
+**The limit is not a measurement.** At that rate, the busiest serial stage would fill one core with its measured CPU time for each put.
+Locks, the disk or the network may set a lower limit.
 
-**The rate is an estimate, not a measurement.** It is the rate at which the busiest stage would fill one core. Locks, the disk or the
-network may set a lower limit. The goal for the first row is %d µs, or %s puts a second.
-
-| puts | consensus threads (µs) | writer thread (µs) | busiest stage (µs) | estimated limit (puts/s) | workload | rounds |
-|---|---:|---:|---|---:|---|---:|
+| puts | consensus threads (µs) | writer thread (µs) | busiest stage (µs) | estimated limit (puts/s) |
+|---|---:|---:|---|---:|
 %s`
 
 // estimateSection renders the rates at which rusd's serial stages would saturate.
@@ -37,13 +34,13 @@ func estimateSection(r *Results) string {
 		if Median(busiest) <= 0 {
 			continue
 		}
-		fmt.Fprintf(&rows, "| %s | %s | %s | %s (%s) | %s | `%s` | %d |\n", row.title, median(w.Values("rusd", "consensus_us")),
-			median(w.Values("rusd", "writer_us")), median(busiest), valueRange(busiest), saturatingRate(Median(busiest)), w.ID, len(busiest))
+		fmt.Fprintf(&rows, "| %s | %s | %s | %s (%s) | %s |\n", row.title, median(w.Values("rusd", "consensus_us")),
+			median(w.Values("rusd", "writer_us")), median(busiest), valueRange(busiest), saturatingRate(Median(busiest)))
 	}
 	if rows.Len() == 0 {
 		return ""
 	}
-	return fmt.Sprintf(estimateFormat, serialStageGoalUs, saturatingRate(serialStageGoalUs), rows.String())
+	return fmt.Sprintf(estimateFormat, rows.String())
 }
 
 // saturatingRate returns how many operations of this cost fit in a second, rounded down to two significant digits.

@@ -2,16 +2,17 @@ package report
 
 import (
 	"fmt"
+	"maps"
+	"regexp"
 	"slices"
 	"strings"
 )
 
 const (
-	// SpreadMax is how far the highest round of a published figure may be above its lowest.
+	// SpreadMax is how far the highest round of a published figure may be above its lowest. Beyond that, the page gives its range.
 	SpreadMax = 0.15
 	// PublishedRoundsMin is the number of rounds that show whether a figure repeats.
 	PublishedRoundsMin = 2
-	varies             = "varies"
 )
 
 // publishedRow is one row of the page. The README has the headline rows and the worst loss.
@@ -43,9 +44,9 @@ var publishedRows = []publishedRow{
 	{"put-64-cost", "cpu_ms", "CPU per 1,000 small puts, 64 clients", false},
 	{"put-64-cost", "peak_mib", "peak resident memory under small puts", false},
 	{"range-l-64-cost", "cpu_ms", "CPU per 1,000 linearizable reads, 64 clients", false},
-	{"saturated-put", "cpu_ms", "CPU per 1,000 puts of one 256 B value, 1,000 clients", true},
+	{"saturated-put", "cpu_ms", "CPU per 1,000 puts of one 256 B value, 1,000 clients", false},
 	{"saturated-3m-put", "cpu_ms", "CPU per 1,000 puts of one 1 KiB value, 3 members, 1,000 clients", false},
-	{"saturated-3m-random", "cpu_ms", "CPU per 1,000 puts of random 1 KiB values, 3 members, 1,000 clients", false},
+	{"saturated-3m-random", "cpu_ms", "CPU per 1,000 puts of random 1 KiB values, 3 members, 1,000 clients", true},
 	{"saturated-get", "cpu_ms", "CPU per 1,000 linearizable reads, 1,000 clients", false},
 	{"3m-put-64", "rate", "throughput of small puts, 3 members, 64 clients", true},
 	{"3m-range-l-64", "rate", "throughput of linearizable reads, 3 members, 64 clients", true},
@@ -70,23 +71,15 @@ func distinct(all []string) []string { return slices.Compact(slices.Sorted(slice
 
 const pageFormat = `# Benchmarks
 
-The servers ran in the same rounds on one machine, with the same flags and fresh data directories on a real disk. The load generator
-shared their cores. [Performance](performance.md#how-to-measure) describes the method and the workloads. This page is generated from
-[benchmarks.json](benchmarks.json), which has every round and more metrics; do not edit it.
+This page is generated from [benchmarks.json](benchmarks.json), which has every round and more metrics.
+[The method](../tools/bench/README.md#published-figures) explains each table, and names the workloads.
 
 %s
 
-| rusd | earlier rusd | etcd | machine | date | command |
-|---|---|---|---|---|---|
-%s
-- Figures are medians. Ratios are taken within each round, and followed by their range. Lower is better, except for throughput.
-- A figure **varies**, and is withheld, if its highest round is more than %.0f %% above its lowest.
-- A **loss** is a row whose median ratio is worse than etcd, even if it varies.
-- The load names the rate that both servers reached. With 1,000 clients, each server runs alone and as fast as it can.
-- CPU is summed over the members. Puts of **one value** repeat it, as etcd's ` + "`benchmark`" + ` does, and rusd compresses such batches.
+Figures are medians, or ranges where the rounds differ by more than %.0f %%. Lower is better, except for throughput, rates and nodes.
 
-| measure | load | etcd | rusd | rusd / etcd | earlier rusd / etcd | workload | rounds |
-|---|---|---:|---:|---|---|---|---:|
+| measure | load | etcd | rusd | rusd / etcd | earlier rusd / etcd |
+|---|---|---:|---:|---|---|
 %s`
 
 // documents are the texts that the results are rendered to.
@@ -132,65 +125,97 @@ func markdown(r *Results) documents {
 	for _, row := range publishedRows {
 		w, metric := r.Workloads[row.workload], MetricOf(row.metric)
 		if w == nil {
-			fmt.Fprintf(&rows, "| %s (%s) | | | | not measured | | `%s` | 0 |\n", row.title, metric.Unit, row.workload)
+			fmt.Fprintf(&rows, "| %s (%s) | | | | not measured | |\n", row.title, metric.Unit)
 			continue
 		}
 		etcd, rusd := w.Values("etcd", row.metric), w.Values("rusd", row.metric)
 		c, ok := row.compare(w)
-		if c.text = repeatedRatio(etcd, rusd); c.text == varies {
+		if c.ratio.High > (1+SpreadMax)*c.ratio.Low {
 			again = append(again, row.workload)
 		}
 		if ok {
-			c.headline = row.headline && c.text != varies
+			c.headline = row.headline
 			compared = append(compared, c)
 		}
-		fmt.Fprintf(&rows, "| %s (%s) | %s | %s | %s | %s | %s | `%s` | %d |\n", row.title, metric.Unit, w.load(), repeated(etcd), repeated(rusd),
-			c.result(), repeatedRatio(etcd, w.Values("before", row.metric)), w.ID, len(rusd))
+		fmt.Fprintf(&rows, "| %s (%s) | %s | %s | %s | %s | %s |\n", row.title, metric.Unit, w.load(), repeated(etcd), repeated(rusd),
+			c.result(), ratioText(etcd, w.Values("before", row.metric)))
 	}
 	for _, id := range PublishedWorkloads() {
 		if r.Workloads[id] == nil {
 			again = append(again, id)
 		}
 	}
-	var runs []string
+	var measured []*Workload
 	var build Build // all workloads have the same
 	for _, id := range slices.Concat(PublishedWorkloads(), ScaleWorkloads()) {
 		if w := r.Workloads[id]; w != nil {
-			runs = append(runs, w.run())
+			measured = append(measured, w)
 			build = w.Build
 		}
 	}
 	shared, comparedShared := sharedSection(r)
 	scale, comparedAtScale := scaleSection(r)
 	cargo, aboutCargo := cargoSection(r, build)
-	page := fmt.Sprintf(pageFormat, build.sentence(), strings.Join(distinct(runs), ""), 100*SpreadMax, rows.String())
+	page := fmt.Sprintf(pageFormat, build.sentence()+runs(measured), 100*SpreadMax, rows.String())
 	summary, chart := summarize(slices.Concat(compared, comparedShared, comparedAtScale), aboutCargo)
-	return documents{page + cargo + shared + copySection(r) + estimateSection(r) + scale, summary, chart, distinct(again)}
+	return documents{withoutEmptyColumns(page + cargo + shared + copySection(r) + estimateSection(r) + scale), summary, chart, distinct(again)}
 }
 
 func isLoss(ratio Ratio, metric Metric) bool {
 	return ratio.Median != 1 && ratio.Median < 1 == metric.Higher
 }
 
-// run returns the row that says what was measured, where and how.
-func (w *Workload) run() string {
-	return fmt.Sprintf("| %s | %s | %s | %s | %s | `%s` |\n", w.version(), w.Before, w.Etcd, w.Machine.Place(), w.Date, w.Command)
+// runs says what was measured, where and how.
+func runs(measured []*Workload) string {
+	if len(measured) == 0 {
+		return ""
+	}
+	rounds := map[string][]int{}
+	for _, w := range measured {
+		run := fmt.Sprintf("| %s | `%s` | %s |", w.Date, w.Command, w.Before)
+		rounds[run] = append(rounds[run], len(w.Samples["rusd"]))
+	}
+	w := measured[0]
+	text := fmt.Sprintf("\nVersion %s ran beside etcd %s and the load generator on %s.\n\n", w.Rusd, w.Etcd, w.Machine.Place()) +
+		"| date | command | earlier rusd | rounds |\n|---|---|---|---:|"
+	for _, run := range slices.Sorted(maps.Keys(rounds)) {
+		text += fmt.Sprintf("\n%s %s |", run, span(fmt.Sprint(slices.Min(rounds[run])), fmt.Sprint(slices.Max(rounds[run]))))
+	}
+	return text
+}
+
+var tablePattern = regexp.MustCompile(`(?m)(^\|.*\n){3,}`)
+
+// withoutEmptyColumns removes the columns of a page's tables that have no figure.
+func withoutEmptyColumns(page string) string {
+	return tablePattern.ReplaceAllStringFunc(page, func(table string) (kept string) {
+		var rows [][]string
+		for line := range strings.Lines(table) {
+			rows = append(rows, strings.Split(strings.Trim(line, "|\n"), "|"))
+		}
+		for _, row := range rows {
+			for column, cell := range row {
+				if slices.ContainsFunc(rows[2:], func(other []string) bool { return strings.Trim(other[column], " -") != "" }) {
+					kept += "|" + cell
+				}
+			}
+			kept += "|\n"
+		}
+		return kept
+	})
 }
 
 func repeated(values []float64) string {
 	if len(values) > 0 && slices.Max(values) > (1+SpreadMax)*slices.Min(values) {
-		return varies
+		return valueRange(values)
 	}
 	return median(values)
 }
 
-func repeatedRatio(etcd, other []float64) string {
+func ratioText(etcd, other []float64) string {
 	r, ok := Ratios(etcd, other)
 	if !ok {
 		return "-"
-	}
-	if r.High > (1+SpreadMax)*r.Low {
-		return varies
 	}
 	return r.String()
 }

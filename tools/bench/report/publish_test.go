@@ -100,7 +100,7 @@ func TestTheEstimateUsesTheBusiestStage(t *testing.T) {
 func TestTheChartHasTheRowsOfTheSummary(t *testing.T) {
 	dir := published(t, headline(), measured("large-start", "time_s", pair{1, 3}, pair{1, 3}))
 	chart := read(t, dir, chartFile)
-	expect(t, chart, "throughput of small puts", "2.00x", "higher is better", "cold page cache", "3.00x, loss", "prefers-color-scheme")
+	expect(t, chart, "throughput of small puts", "2.00x", ">0.50x<", "shorter is better", "cold page cache", "3.00x, loss", "prefers-color-scheme")
 	expect(t, read(t, dir, readmeFile), "(docs/benchmarks.svg)")
 	if err := xml.Unmarshal([]byte(chart), new(struct{})); err != nil {
 		t.Error(err)
@@ -118,7 +118,9 @@ func TestThePagesNameTheBuild(t *testing.T) {
 	w := with(measured("saturated-put", "cpu_ms", pair{60, 20}, pair{60, 20}), Cargo, "cpu_ms", 25, 25)
 	expect(t, read(t, published(t, headline()), pageFile), "kind of build was not recorded")
 	w.Build = Build{Kind: Packaged, Target: "x86_64-unknown-linux-musl"}
-	dir := published(t, w)
+	shown := headline()
+	shown.Build = w.Build
+	dir := published(t, w, shown)
 	expect(t, read(t, dir, pageFile), "packaged binary", "x86_64-unknown-linux-musl", "| 20.0 | 25.0 | 1.25x | 0.42x |")
 	expect(t, read(t, dir, readmeFile), "packaged binary", "1.25 times")
 	other := *w
@@ -144,7 +146,7 @@ func TestTheStatedBuildMustAgreeWithTheBinary(t *testing.T) {
 
 func TestCopiersAreOnThePageButNotInTheSummary(t *testing.T) {
 	dir := published(t, headline(), measured("copy-follow", "lag_max_ms", pair{100, 200}, pair{100, 400}))
-	expect(t, read(t, dir, pageFile), "| make-mirror | rusd copy |", "| lag behind pod updates, maximum (ms) |  | 100 | 200-400 |")
+	expect(t, read(t, dir, pageFile), "| make-mirror | rusd copy |", "| lag behind pod updates, maximum (ms) | 100 | 200-400 |")
 	reject(t, read(t, dir, readmeFile), "lag behind")
 }
 
@@ -164,5 +166,12 @@ func TestTargetsWithConditions(t *testing.T) {
 		if w.Build.Kind = kind; len(w.Judge("cpu_ms")) != targets {
 			t.Error(kind, w.Judge("cpu_ms"))
 		}
+	}
+}
+
+func TestEmptyColumnsAreOmitted(t *testing.T) {
+	got := withoutEmptyColumns("text\n| a | b | c |\n|---|---|---:|\n| 1 | - | |\n| 2 | | 3 |\n")
+	if got != "text\n| a | c |\n|---|---:|\n| 1 | |\n| 2 | 3 |\n" {
+		t.Error(got)
 	}
 }

@@ -139,7 +139,7 @@ func read(t *testing.T, dir, file string) string {
 	return string(text)
 }
 
-func TestOnlyRepeatedFiguresAndAllLossesArePublished(t *testing.T) {
+func TestRangesAndAllLossesArePublished(t *testing.T) {
 	type round = [2]float64
 	dir := filepath.Join(t.TempDir(), "docs")
 	if err := os.WriteFile(filepath.Join(dir, readmeFile), []byte(summaryBegin+summaryEnd), 0o644); err != nil {
@@ -151,11 +151,11 @@ func TestOnlyRepeatedFiguresAndAllLossesArePublished(t *testing.T) {
 		w            *Workload
 		page, readme string
 	}{
-		{measured("3m-put-64", "rate", round{100, 200}, round{150, 300}), "| varies | varies | 2.00x |", "| 2.00x |"},
-		{measured("3m-put-64", "rate", round{100, 200}, round{100, 240}), "| 100 | varies | varies |", "No figures"},
-		{measured("idle-members", "idle_cpu_ms", round{1, 3}), "`idle-members` | 0", "No figures"},
-		{failed, "`put-64-cost` | 0", "No figures"},
-		{measured("idle-members", "idle_cpu_ms", round{1, 3}, round{1, 2}), "`3m-put-64` | 2", "varies, **loss**"},
+		{measured("3m-put-64", "rate", round{100, 200}, round{150, 300}), "| 100-150 | 200-300 | 2.00x |", "| 2.00x |"},
+		{measured("3m-put-64", "rate", round{100, 200}, round{100, 240}), "| 100 | 200-240 | 2.20x (2.00-2.40) |", "2.20x (2.00-2.40)"},
+		{measured("idle-members", "idle_cpu_ms", round{1, 3}), "TLS (ms/s) | | | not measured", "none of the 1 "},
+		{failed, "puts, 64 clients (ms) | | | not measured", "none of the 1 "},
+		{measured("idle-members", "idle_cpu_ms", round{1, 3}, round{1, 2}), "| 200-240 |", "2.50x (2.00-3.00), **loss**"},
 		{measured("3m-put-64", "rate", round{2, 1}, round{2, 1}), "0.50x, **loss**", "0.50x, **loss**"},
 	} {
 		_, err := Render(dir, []*Workload{c.w})
@@ -181,7 +181,7 @@ func TestRowsAtScaleShowTheirRangesAndLosses(t *testing.T) {
 	}
 	results.Merge([]*Workload{measured("large-start", "time_s", round{1, 2}, round{1, 4}), measured("keys-get", "read_b", round{1, 50}, round{1, 50})})
 	page := markdown(results).page
-	for _, row := range []string{"| 1.00 | 2.00-4.00 | 3.00x (2.00-4.00), **loss** | - | `large-start` |", "| - | 50.0 | - | - | `keys-get` |"} {
+	for _, row := range []string{"| 1.00 | 2.00-4.00 | 3.00x (2.00-4.00), **loss** |\n", "| - | 50.0 | - |\n"} {
 		if !strings.Contains(page, row) {
 			t.Errorf("no %q in\n%s", row, page)
 		}

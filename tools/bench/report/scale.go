@@ -43,12 +43,10 @@ var scaleRows = []publishedRow{
 const scaleFormat = `
 ## Overload and large stores
 
-These rounds run one after the other and differ more, so each figure is the range of the rounds.
-[At scale](performance.md#at-scale) describes the workloads. A row says **under overload** only if the client offered each server more
-than its peak rate in every round.
+Each figure is the range of the rounds.
 
-| measure | size | etcd | rusd | rusd / etcd | rusd with a tenth of the size | workload | rounds |
-|---|---|---:|---:|---|---:|---|---:|
+| measure | size | etcd | rusd | rusd / etcd | rusd with a tenth of the size |
+|---|---|---:|---:|---|---:|
 %s`
 
 // scaleSection renders the rows that were measured, and returns their ratios.
@@ -70,8 +68,8 @@ func scaleSection(r *Results) (section string, compared []comparison) {
 		case ok:
 			compared = append(compared, c)
 		}
-		fmt.Fprintf(&rows, "| %s (%s) | %s | %s | %s | %s | %s | `%s` | %d |\n", row.title, c.metric.Unit, w.load(),
-			valueRange(etcd), valueRange(rusd), c.result(), valueRange(w.Values(Tenth, row.metric)), w.ID, len(rusd))
+		fmt.Fprintf(&rows, "| %s (%s) | %s | %s | %s | %s | %s |\n", row.title, c.metric.Unit, w.load(),
+			valueRange(etcd), valueRange(rusd), c.result(), valueRange(w.Values(Tenth, row.metric)))
 	}
 	if rows.Len() == 0 {
 		return "", nil

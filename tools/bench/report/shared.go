@@ -16,12 +16,10 @@ var sharedRows = []publishedRow{
 const sharedFormat = `
 ## Small requests beside large ones
 
-kube-apiserver sends requests of all sizes through a few connections. Here a small get and a small put are due every 5 ms on the
-connection that carries the large requests. The same small requests also run on a second connection, where they compete only for the
-cores and the disk. Tail latencies differ between rounds, so each figure is the range of the rounds.
+Each figure is the range of the rounds. The second connection carries no large requests.
 
-| measure | large requests | etcd | rusd | rusd / etcd | etcd, second connection | rusd, second connection | workload | rounds |
-|---|---|---:|---:|---|---:|---:|---|---:|
+| measure | large requests | etcd | rusd | rusd / etcd | etcd, second connection | rusd, second connection |
+|---|---|---:|---:|---|---:|---:|
 %s`
 
 // sharedSection renders the rows that were measured, and returns their ratios.
@@ -38,9 +36,9 @@ func sharedSection(r *Results) (section string, compared []comparison) {
 		}
 		compared = append(compared, c)
 		rusd, plain := w.Values("rusd", row.metric), "plain_"+row.metric
-		fmt.Fprintf(&rows, "| %s (%s) | %s | %s | %s | %s | %s | %s | `%s` | %d |\n", row.title, c.metric.Unit, w.load(),
+		fmt.Fprintf(&rows, "| %s (%s) | %s | %s | %s | %s | %s | %s |\n", row.title, c.metric.Unit, w.load(),
 			valueRange(w.Values("etcd", row.metric)), valueRange(rusd), c.result(),
-			valueRange(w.Values("etcd", plain)), valueRange(w.Values("rusd", plain)), w.ID, len(rusd))
+			valueRange(w.Values("etcd", plain)), valueRange(w.Values("rusd", plain)))
 	}
 	if len(compared) == 0 {
 		return "", nil

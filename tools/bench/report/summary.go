@@ -7,7 +7,7 @@ import (
 	"strings"
 )
 
-const summaryFormat = `![The ratios of rusd to etcd in the table below](docs/` + chartFile + `)
+const summaryFormat = `![The table below as costs relative to etcd; shorter bars are better](docs/` + chartFile + `)
 
 Measured beside etcd %s on one machine (%s), which also ran the load generator.
 %s
