@@ -355,6 +355,11 @@ impl Engine {
         self.push(Job::Vote(vote, done));
     }
 
+    /// Saves the vote with the next write, whose sync it shares. It is lost if there is none.
+    pub(crate) fn defer_vote(&self, vote: Bytes) {
+        self.shared().queue.defer_vote(vote);
+    }
+
     /// Remembers the commit position. The next log frame stores it, limited to that
     /// frame's last entry.
     pub fn save_committed(&self, committed: LogPosition) {

@@ -74,6 +74,8 @@ struct Inner {
     /// The writer is waiting for more entries: wake it when there are this many, or for a job
     /// that can't wait.
     wanted: Option<usize>,
+    /// A vote that is queued together with the next job.
+    deferred_vote: Option<Bytes>,
     closed: bool,
 }
 
@@ -136,12 +138,23 @@ impl Queue {
         if wake {
             inner.wanted = None;
         }
+        if let Some(vote) = inner.deferred_vote.take()
+            && !matches!(job, Job::Vote(..))
+        {
+            // If this write fails, so does the job.
+            inner.jobs.push_back(Job::Vote(vote, Box::new(drop)));
+        }
         inner.jobs.push_back(job);
         drop(inner);
         if wake {
             self.work.notify_one();
         }
         Ok(())
+    }
+
+    /// Keeps a vote until the next job arrives. A newer vote replaces it.
+    pub fn defer_vote(&self, vote: Bytes) {
+        self.inner.lock().deferred_vote = Some(vote);
     }
 
     /// Waits for work and takes all of it. With `group_commit`, it also waits until that deadline

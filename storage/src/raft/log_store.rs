@@ -66,8 +66,6 @@ impl VoteCell {
 #[derive(Debug, Default)]
 struct Saved {
     vote: Option<Vote>,
-    /// Differs from the vote on disk only in that its candidate has won.
-    deferred_vote: Option<Vote>,
     committed: Option<LogId>,
 }
 
@@ -95,7 +93,7 @@ impl LogStore {
         Self {
             engine,
             vote: Arc::new(cell),
-            saved: Arc::new(Mutex::new(Saved { vote, deferred_vote: None, committed })),
+            saved: Arc::new(Mutex::new(Saved { vote, committed })),
             sole,
             state,
         }
@@ -383,12 +381,11 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         let term = saved.map_or(0, |saved| saved.leader_id.term);
         assert!(vote.leader_id.term >= term || self.engine.any_order(), "{vote} after term {term}");
         self.vote.set(vote);
-        // Raft must remember the term and the candidate, but not that the candidate has won. So
-        // that fact is written with the next entries. Otherwise each failover would wait for two
-        // more syncs: the leader's, and then a follower's.
-        let is_deferred = saved.is_some_and(|saved| saved.leader_id == vote.leader_id);
-        self.saved.lock().deferred_vote = is_deferred.then_some(vote);
-        if !is_deferred {
+        // Raft must remember the term and the candidate, but not that the candidate has won.
+        // Waiting for that would add two syncs to a failover: the leader's, and a follower's.
+        if saved.is_some_and(|saved| saved.leader_id == vote.leader_id) {
+            self.engine.defer_vote(encode_vote(&vote));
+        } else {
             durable(|done| self.engine.save_vote(encode_vote(&vote), done)).await?;
         }
         self.saved.lock().vote = Some(vote);
@@ -428,11 +425,6 @@ impl RaftLogStorage<TypeConfig> for LogStore {
             entries,
             Box::new(move |result| callback.io_completed(result.map_err(io::Error::from))),
         );
-        let deferred = self.saved.lock().deferred_vote.take();
-        if let Some(vote) = deferred {
-            // A failed write takes the whole store out of service.
-            self.engine.save_vote(encode_vote(&vote), Box::new(drop));
-        }
         Ok(())
     }
 

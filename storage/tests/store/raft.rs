@@ -145,6 +145,11 @@ async fn a_snapshot_carries_everything() {
 
 #[tokio::test]
 async fn a_garbled_snapshot_is_refused() {
+    garble_a_frame(false).await;
+    garble_a_frame(true).await;
+}
+
+async fn garble_a_frame(is_packed: bool) {
     let (from, to) =
         (tempfile::tempdir().expect("a directory"), tempfile::tempdir().expect("a directory"));
     let mut sender = opened(from.path()).expect("a new store");
@@ -159,9 +164,11 @@ async fn a_garbled_snapshot_is_refused() {
     let SnapshotPayload::Outgoing(mut outgoing) = snapshot.snapshot else { panic!("our own") };
     let receiver = opened(to.path()).expect("a new store");
     let mut incoming = Receiver::begin(receiver.engine.clone()).expect("a partial store");
+    outgoing.pack_frames(is_packed);
     while let Some(chunk) = outgoing.next_chunk().expect("readable") {
         let mut flipped = chunk.to_vec();
-        if let Some(last) = flipped.last_mut().filter(|_| chunk[0] == 2) {
+        if let Some(last) = flipped.last_mut().filter(|_| chunk[0] == if is_packed { 6 } else { 2 })
+        {
             *last ^= 1;
         }
         if incoming.chunk(flipped.into()).is_err() {

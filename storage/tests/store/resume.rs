@@ -261,6 +261,7 @@ async fn all_members_send_the_same() {
     let mut sent = Vec::new();
     for home in [&mut one, &mut two] {
         let (_, mut outgoing) = outgoing(&mut home.member).await;
+        outgoing.pack_frames(false);
         sent.push(bodies(&chunks(&mut outgoing)));
     }
     assert!(sent[0] == sent[1], "{} and {} bytes", sent[0].len(), sent[1].len());
@@ -271,6 +272,7 @@ fn bodies(chunks: &[Bytes]) -> Vec<u8> {
     let body = |chunk: &Bytes| match chunk[0] {
         2 => chunk.slice(53..),
         4 => chunk.slice(1..),
+        6 => panic!("a packed frame"),
         _ => Bytes::new(),
     };
     chunks.iter().flat_map(body).collect()

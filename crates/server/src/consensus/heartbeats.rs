@@ -145,7 +145,6 @@ fn warn_if_late(consensus: &Consensus, elapsed: Duration) {
 
 impl Consensus {
     /// The term this process has won, unless it knows a later one or has transferred leadership.
-    /// Available one sync before openraft reports it.
     fn won_term(&self) -> Option<u64> {
         let vote = self
             .vote
