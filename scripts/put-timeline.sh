@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Prints the latency breakdown of a single put inside a member: the median of each step over a
-# thousand puts, as a table for docs/performance.md. Kernel tracepoints mark the end of each step,
+# thousand puts, as a table (tools/bench/README.md). Kernel tracepoints mark the end of each step,
 # so the binary needs no instrumentation. Needs root and perf (Debian's linux-perf).
 #
 # put-timeline.sh     RUSD_BIN chooses the binary.
