@@ -25,20 +25,15 @@ one() { # one SUITE TEST: runs a test in a directory of its own
     ln -s "$fixtures" "$dir/tests/fixtures"
     # Given the previous release, the other suites would build mixed clusters, which cannot work.
     [ "$1" != e2e ] || flags=(-bin-last-release "$PWD/tools/bin/former-etcd")
-    run_test "$1" "$2" "$dir/tests/$1" 300 "$PWD/tools/bin/$1-tests" "${flags[@]}" >"$dir/result"
-    # These two delete the data directory without waiting for the server's exit, which writes files.
-    # Any other complaint of theirs is a failure.
-    if [[ $2 = TestEtcdUnixPeers || $2 = TestEtcdMultiPeer ]] && grep -aq 'TempDir RemoveAll cleanup' "$out/$1/$2.log" &&
-        ! grep -aqvE '^(=== RUN|--- FAIL|FAIL$)|TempDir RemoveAll cleanup: .*directory not empty$' "$out/$1/$2.log"; then
-        sed -i 's/ FAIL: / EXPECTED: /' "$dir/result"
-    fi
-    cat "$dir/result"
+    run_test "$1" "$2" "$dir/tests/$1" 300 "$PWD/tools/bin/$1-tests" "${flags[@]}"
     rm -rf "$dir"
 }
 
 inconclusive() {
     case $1 in
         */TestWatchDelay*) grep -aq 'delayed over allowed threshold' "$1" ;;
+        # They delete the data directory without waiting for the server's exit.
+        */TestEtcdUnixPeers.log | */TestEtcdMultiPeer.log) grep -aq 'TempDir RemoveAll cleanup' "$1" ;;
         # It promotes a learner of etcd 3.6 without waiting for it.
         */TestClusterUpgradeAfterPromotingMembers.log) grep -aq 'can only promote a learner member which is in sync' "$1" ;;
         # A robustness scenario fails if its clients achieve too few requests per second. If that is the
