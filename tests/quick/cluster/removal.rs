@@ -64,6 +64,19 @@ async fn a_removed_member_goes_and_never_returns() {
     wait_equal(&cluster, &[0, 1, 2]).await;
 }
 
+/// An id is made from the peer URLs and the current second.
+#[tokio::test(flavor = "multi_thread")]
+async fn an_address_can_be_added_again_at_once() {
+    let mut cluster = Cluster::running(1, &QUICK).await;
+    let learner = cluster.add(&[]);
+    let mut ids = std::collections::HashSet::new();
+    for _ in 0..5 {
+        let id = add(&cluster, 0, learner, true).await.expect("added");
+        assert!(ids.insert(id), "{id:x} has returned");
+        remove(&cluster, 0, id).await.expect("removed");
+    }
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn an_offline_member_learns_of_its_removal() {
     let mut cluster = Cluster::running(3, &QUICK).await;

@@ -138,7 +138,7 @@ impl Members {
         learner: bool,
         actor: &Principal,
     ) -> Result<(MemberRecord, Vec<MemberRecord>), Error> {
-        let record = MemberRecord { pending_voter: !learner, ..new_learner(peer_urls)? };
+        let record = MemberRecord { pending_voter: !learner, ..self.new_learner(peer_urls)? };
         self.check_strict(|view| view.may_add(learner))?;
         let members = self.change(Change::Add(record.clone()), actor).await?;
         Ok((record, members))
@@ -150,9 +150,22 @@ impl Members {
         if self.state.members().iter().filter(|it| it.is_standby).count() >= STANDBYS_MAX {
             return Err(Rejection::TooManyLearners.into());
         }
-        let record = MemberRecord { is_standby: true, ..new_learner(peer_urls)? };
+        let record = MemberRecord { is_standby: true, ..self.new_learner(peer_urls)? };
         let id = record.id;
         self.change(Change::Add(record), actor).await.map(|_| id)
+    }
+
+    /// The record of a member that is added now.
+    fn new_learner(&self, peer_urls: &[String]) -> Result<MemberRecord, Error> {
+        let peer_urls = parse(peer_urls)?;
+        let id_at = |second: u64| identity::member_id(&peer_urls, "", Some(second));
+        let mut second = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs();
+        // These URLs may have been added and removed within this second, and an id never returns.
+        while self.state.is_removed(id_at(second)) {
+            second += 1;
+        }
+        let id = id_at(second);
+        Ok(MemberRecord { id, peer_urls, is_learner: true, ..MemberRecord::default() })
     }
 
     /// Removes a member permanently.
@@ -385,14 +398,6 @@ fn applied(
         Ok(Err(rejection)) => Err(rejection.into()),
         Err(_) => Err(Error::Stopped),
     }
-}
-
-/// The record of a member that is added now.
-fn new_learner(peer_urls: &[String]) -> Result<MemberRecord, Error> {
-    let peer_urls = parse(peer_urls)?;
-    let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs();
-    let id = identity::member_id(&peer_urls, "", Some(now));
-    Ok(MemberRecord { id, peer_urls, is_learner: true, ..MemberRecord::default() })
 }
 
 /// Validates peer URLs as etcd does: at least one, each with a scheme and port and no path. Returns
