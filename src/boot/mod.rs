@@ -17,6 +17,7 @@
 //! Raft, the peer service and the waiting in this file; "front" serves clients.
 
 mod assemble;
+mod deletion_wait;
 mod first_login;
 mod force_new_cluster;
 mod listeners;

@@ -15,7 +15,7 @@
 //! as it may be killed at any time.
 
 use super::listeners::Listeners;
-use super::{StopRequest, notify};
+use super::{StopRequest, deletion_wait, notify};
 use parking_lot::Mutex;
 use rusd_frontend::http::serve;
 use rusd_server::{Server, continuous};
@@ -127,9 +127,13 @@ async fn steps(
     server.consensus.shutdown().await;
     let (engine, state) = (server.engine.clone(), server.state.clone());
     let audit = listeners.api.access.audit().cloned();
+    let is_signalled = healthy && !server.config.is_embedded;
     let close = move || {
         if let Some(audit) = audit {
             audit.file().flush();
+        }
+        if is_signalled {
+            deletion_wait::wait(&engine.directory());
         }
         state.flush();
         engine.close()

@@ -58,6 +58,20 @@ async fn signals_stop_a_member_in_seconds_despite_open_streams() {
     }
 }
 
+/// As in `kill $PID; rm -rf $DIR`.
+#[tokio::test]
+async fn the_directory_can_be_deleted_during_shutdown() {
+    for round in 0..10 {
+        let mut cluster = Cluster::running(1, &[]).await;
+        let directory = cluster.members[0].data_dir.clone();
+        let process = cluster.members[0].process();
+        process.signal(libc::SIGTERM);
+        let deleted = std::fs::remove_dir_all(&directory);
+        process.wait().await;
+        assert!(deleted.is_ok() && !directory.exists(), "{round}: {deleted:?}\n{}", process.log());
+    }
+}
+
 /// A client won't fail over while its connection is open.
 #[tokio::test]
 async fn a_watch_gets_events_during_shutdown() {
