@@ -82,9 +82,10 @@ func TestARevokedLeaseTakesItsKeysAlong(t *testing.T) {
 	all := watch(t, ctx, client, prefix, "", clientv3.WithPrefix())
 	for _, key := range []string{"b", "a"} {
 		put(t, ctx, client, prefix+key, "1", clientv3.WithLease(lease.ID))
+		all.expect("PUT " + key + "=1")
 	}
 	put(t, ctx, client, prefix+"free", "1")
-	all.expect("PUT b=1", "PUT a=1", "PUT free=1")
+	all.expect("PUT free=1")
 	_, err = client.Revoke(ctx, lease.ID)
 	must(t, err)
 	all.expect("DELETE a, DELETE b")
@@ -107,6 +108,7 @@ func TestAnExpiredLeaseTakesItsKeysAlong(t *testing.T) {
 	must(t, err)
 	all := watch(t, ctx, client, prefix, "", clientv3.WithPrefix())
 	put(t, ctx, client, prefix+"kept", "1", clientv3.WithLease(kept.ID))
+	all.expect("PUT kept=1")
 	eventually(t, "a key of a short lease", func() bool {
 		lease, err := client.Grant(ctx, 1)
 		must(t, err)
@@ -118,7 +120,8 @@ func TestAnExpiredLeaseTakesItsKeysAlong(t *testing.T) {
 		must(t, err)
 		return true
 	})
-	all.expect("PUT kept=1", "PUT lost=1", "DELETE lost")
+	all.expect("PUT lost=1")
+	all.expect("DELETE lost")
 	answer := <-alive
 	equal(t, "keep-alive", answer.ID, kept.ID)
 	least := kept.TTL

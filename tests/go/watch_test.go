@@ -61,11 +61,9 @@ func (w watching) next() string {
 	return strings.Join(lines, ", ")
 }
 
-func (w watching) expect(answers ...string) {
+func (w watching) expect(want string) {
 	w.t.Helper()
-	for _, want := range answers {
-		equal(w.t, "events", w.next(), want)
-	}
+	equal(w.t, "events", w.next(), want)
 }
 
 func TestAWatchTellsWhatHappens(t *testing.T) {
@@ -74,14 +72,21 @@ func TestAWatchTellsWhatHappens(t *testing.T) {
 	client := cluster(t)
 	all := watch(t, ctx, client, prefix, "", clientv3.WithPrefix(), clientv3.WithPrevKV())
 	one := watch(t, ctx, client, prefix, "b")
+	// Each event is awaited before the next write, because a watch that lags gets several at once.
 	put(t, ctx, client, prefix+"a", "1")
+	all.expect("PUT a=1")
 	put(t, ctx, client, prefix+"b", "1")
+	all.expect("PUT b=1")
+	one.expect("PUT b=1")
 	put(t, ctx, client, prefix+"b", "2")
+	all.expect("PUT b=2 (was 1)")
+	one.expect("PUT b=2")
 	_, err := client.Delete(ctx, prefix+"b")
 	must(t, err)
+	all.expect("DELETE b (was 2)")
+	one.expect("DELETE b")
 	done, err := client.Txn(ctx).Then(clientv3.OpPut(prefix+"c", "1"), clientv3.OpDelete(prefix+"a"), clientv3.OpPut(prefix+"b", "3")).Commit()
 	must(t, err)
-	all.expect("PUT a=1", "PUT b=1", "PUT b=2 (was 1)", "DELETE b (was 2)")
 	whole := all.answer()
 	equal(t, "one txn, one answer", len(whole.Events), 3)
 	equal(t, "its revision", whole.Header.Revision, done.Header.Revision)
@@ -90,7 +95,7 @@ func TestAWatchTellsWhatHappens(t *testing.T) {
 	}
 	gone := whole.Events[1].Kv
 	equal(t, "a delete holds nothing else", words(gone.CreateRevision, gone.Version, gone.Lease, len(gone.Value)), "0 0 0 0")
-	one.expect("PUT b=1", "PUT b=2", "DELETE b", "PUT b=3")
+	one.expect("PUT b=3")
 }
 
 func TestAWatchBeginsInThePastOrTheFuture(t *testing.T) {
@@ -129,11 +134,11 @@ func TestFiltersLeaveOut(t *testing.T) {
 	deletes := watch(t, ctx, client, prefix, "", clientv3.WithPrefix(), clientv3.WithFilterPut())
 	for _, key := range []string{"a", "b"} {
 		put(t, ctx, client, prefix+key, "1")
+		puts.expect("PUT " + key + "=1")
 		_, err := client.Delete(ctx, prefix+key)
 		must(t, err)
+		deletes.expect("DELETE " + key)
 	}
-	puts.expect("PUT a=1", "PUT b=1")
-	deletes.expect("DELETE a", "DELETE b")
 }
 
 func TestProgressNeverOvertakesEvents(t *testing.T) {
