@@ -211,8 +211,10 @@ func TestFalsifiedHistories(t *testing.T) {
 	// If the server lost an acknowledged write, a second write would get the same revision.
 	for _, client := range reports {
 		for _, op := range client.KeyValue {
-			if response := op.Output.(model.MaybeEtcdResponse); response.Revision == past.ModRevision && response.Txn != nil {
+			if response := op.Output.(model.MaybeEtcdResponse); response.Revision == past.ModRevision && reportsChange(op) {
 				op.ClientId = 1 << 10
+				// The reconstruction takes the write that began first, and needs the real one to go on.
+				op.Call++
 				op.Input = model.EtcdRequest{Type: model.Txn, Txn: &model.TxnRequest{OperationsOnSuccess: []model.EtcdOperation{
 					{Type: model.PutOperation, Put: model.PutOptions{Key: "lost", Value: model.ToValueOrHash("lost")}},
 				}}}
