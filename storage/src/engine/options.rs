@@ -5,10 +5,6 @@ use super::sections::FindCuts;
 use crate::progress::ProgressTracker;
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::time::Duration;
-
-/// Default time that the writer waits for more entries to share an fdatasync.
-const GROUP_COMMIT_DELAY: Duration = Duration::from_micros(1000);
 
 /// How frames and journal records are written.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -46,9 +42,6 @@ pub struct Options {
     pub cache_bytes: u64,
     /// Bytes of the newest log entries that are kept in memory; older entries are read from frames.
     pub tail_bytes_max: usize,
-    /// Group commit delay, measured from the start of the previous batch. It is skipped under low
-    /// concurrency.
-    pub coalesce: Duration,
     /// Lets a purge go beyond what the state covers, and entries be applied in any order. Only for
     /// tests: openraft's own suite does both.
     pub any_order: bool,
@@ -108,7 +101,6 @@ impl Default for Options {
         Self {
             cache_bytes: 4 << 20,
             tail_bytes_max: 4 << 20,
-            coalesce: GROUP_COMMIT_DELAY,
             any_order: false,
             memory_bytes: 1 << 30,
             run_bytes_max: 16 << 20,

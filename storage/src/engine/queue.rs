@@ -1,10 +1,9 @@
-//! The group commit queue. The writer thread takes all queued jobs as one batch. The clock only
-//! paces the writer.
+//! The group commit queue. The writer thread takes all queued jobs as one batch. So the jobs
+//! that arrive during one sync share the next.
 //!
 //! Pushing never blocks, since the caller may hold locks that others need while the disk is slow.
 //! Backpressure comes earlier: producers of state frames wait for space before they start, holding
 //! no lock. So the queue is bounded in bytes, except for frames started before it filled.
-#![allow(clippy::disallowed_methods)]
 
 use super::body::StoredPart;
 use super::copy::DbCopy;
@@ -19,7 +18,6 @@ use bytes::Bytes;
 use parking_lot::{Condvar, Mutex};
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
-use std::time::Instant;
 use tokio::sync::watch;
 
 /// The queue is full above this many bytes of state frames. openraft bounds the log entries.
@@ -69,11 +67,7 @@ pub enum Job {
 #[derive(Default)]
 struct Inner {
     jobs: VecDeque<Job>,
-    entries: usize,
     state_bytes: usize,
-    /// The writer is waiting for more entries: wake it when there are this many, or for a job
-    /// that can't wait.
-    wanted: Option<usize>,
     /// A vote that is queued together with the next job.
     deferred_vote: Option<Bytes>,
     closed: bool,
@@ -103,41 +97,24 @@ impl Default for Queue {
     }
 }
 
-/// The jobs that the writer takes at once.
-pub struct Batch {
-    /// The jobs, in the order in which they were queued.
-    pub jobs: VecDeque<Job>,
-    /// Number of log entries in these jobs.
-    pub entries: usize,
-}
-
 impl Queue {
     /// Adds a job. A closed queue returns the job as the error.
     pub fn push(&self, job: Job) -> Result<(), Job> {
-        let (entries, entry_bytes, bytes) = match &job {
-            Job::Append(entries, ..) => {
-                (entries.len(), entries.iter().map(|entry| entry.body.len()).sum(), 0)
-            }
-            Job::State(_, frame) | Job::Replace(Some((_, frame)), _) => (0, 0, frame.body.len()),
-            _ => (0, 0, 0),
+        let (entry_bytes, bytes) = match &job {
+            Job::Append(entries, ..) => (entries.iter().map(|entry| entry.body.len()).sum(), 0),
+            Job::State(_, frame) | Job::Replace(Some((_, frame)), _) => (0, frame.body.len()),
+            _ => (0, 0),
         };
         let mut inner = self.inner.lock();
         if inner.closed {
             return Err(job);
         }
-        inner.entries += entries;
         self.entry_bytes.fetch_add(entry_bytes, Relaxed);
         inner.state_bytes += bytes;
         if inner.state_bytes > STATE_BYTES_MAX {
             self.set_full(true);
         }
-        let wake = match inner.wanted {
-            Some(wanted) => !job.can_wait() || inner.entries >= wanted,
-            None => inner.jobs.is_empty(),
-        };
-        if wake {
-            inner.wanted = None;
-        }
+        let wake = inner.jobs.is_empty();
         if let Some(vote) = inner.deferred_vote.take()
             && !matches!(job, Job::Vote(..))
         {
@@ -157,10 +134,8 @@ impl Queue {
         self.inner.lock().deferred_vote = Some(vote);
     }
 
-    /// Waits for work and takes all of it. With `group_commit`, it also waits until that deadline
-    /// for more entries, unless `enough` entries or an urgent job arrive first. Returns `None` when
-    /// the queue is closed and empty.
-    pub fn take_batch(&self, group_commit: Option<(Instant, usize)>) -> Option<Batch> {
+    /// Waits for work and takes all of it. Returns `None` when the queue is closed and empty.
+    pub fn take_batch(&self) -> Option<VecDeque<Job>> {
         let mut inner = self.inner.lock();
         while inner.jobs.is_empty() {
             if inner.closed {
@@ -168,19 +143,7 @@ impl Queue {
             }
             self.work.wait(&mut inner);
         }
-        if let Some((until, enough)) = group_commit
-            && inner.entries < enough
-            && inner.jobs.iter().all(Job::can_wait)
-        {
-            inner.wanted = Some(enough);
-            while inner.wanted.is_some()
-                && !inner.closed
-                && !self.work.wait_until(&mut inner, until).timed_out()
-            {}
-            inner.wanted = None;
-        }
-        let batch = Batch { jobs: std::mem::take(&mut inner.jobs), entries: inner.entries };
-        inner.entries = 0;
+        let batch = std::mem::take(&mut inner.jobs);
         self.entry_bytes.store(0, Relaxed);
         inner.state_bytes = 0;
         self.set_full(false);
@@ -250,8 +213,8 @@ pub fn take_moves(jobs: &mut VecDeque<Job>) -> Vec<Job> {
 }
 
 impl Job {
-    /// Whether the job may wait for more entries to share its sync with.
-    pub fn can_wait(&self) -> bool {
+    /// Whether the job only appends to the log or changes state frames.
+    pub fn is_plain_write(&self) -> bool {
         matches!(self, Self::Append(..) | Self::LogFrames(..)) || self.is_state_change()
     }
 
@@ -263,7 +226,7 @@ impl Job {
     /// Whether the journal suffices for the job: it adds entries or a vote, or changes state
     /// frames, which need no acknowledgement.
     pub fn is_append_only(&self) -> bool {
-        self.can_wait() || matches!(self, Self::Vote(..))
+        self.is_plain_write() || matches!(self, Self::Vote(..))
     }
 
     /// Size of the job's items in a journal record.

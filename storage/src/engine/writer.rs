@@ -39,12 +39,6 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Instant;
 
-/// The writer stops waiting for more entries once this many are queued. In measurements a longer
-/// wait cost more than the larger batch saved.
-const GROUP_COMMIT_ENTRIES: usize = 24;
-/// It does not wait at all if the previous batch had fewer entries than this, which indicates few
-/// concurrent clients.
-const GROUP_COMMIT_MIN_LAST_BATCH: usize = 4;
 /// A batch with at least this many bytes of entries is compressed before it is journaled. Smaller
 /// ones would make small frames, and the disk syncs them about as fast uncompressed.
 const COMPRESSED_BATCH_BYTES: usize = 32 << 10;
@@ -123,20 +117,13 @@ impl Writer {
 
     /// Runs until the queue is closed and empty.
     pub fn run(mut self) {
-        let mut last_batch = (Instant::now(), 0);
-        loop {
-            let group_commit = (last_batch.1 >= GROUP_COMMIT_MIN_LAST_BATCH)
-                .then(|| (last_batch.0 + self.shared.options.coalesce, GROUP_COMMIT_ENTRIES));
-            let Some(batch) = self.shared.queue.take_batch(group_commit) else {
-                return self.shut_down();
-            };
-            last_batch = (Instant::now(), batch.entries);
+        while let Some(batch) = self.shared.queue.take_batch() {
             let failed = self.shared.failure.borrow().clone();
             if let Some(error) = failed {
-                batch.jobs.into_iter().for_each(|job| job.fail(&error));
+                batch.into_iter().for_each(|job| job.fail(&error));
                 continue;
             }
-            self.pending = batch.jobs;
+            self.pending = batch;
             let error = match catch_unwind(AssertUnwindSafe(|| self.write_batch())) {
                 Ok(Ok(())) => continue,
                 Ok(Err(error)) => error,
@@ -144,6 +131,7 @@ impl Writer {
             };
             self.fail(&error);
         }
+        self.shut_down();
     }
 
     /// Syncs the remaining writes and records a clean shutdown.
@@ -176,7 +164,7 @@ impl Writer {
 
     fn write_batch(&mut self) -> Result<(), StorageError> {
         self.is_space_checked = false;
-        if self.shared.disk_watch.is_low() || !self.pending.iter().all(Job::can_wait) {
+        if self.shared.disk_watch.is_low() || !self.pending.iter().all(Job::is_plain_write) {
             self.wait_for_disk_space()?;
         }
         let begun = Instant::now();
@@ -282,7 +270,7 @@ impl Writer {
         let bytes: usize = self.pending.iter().map(Job::journal_bytes).sum();
         if !self.compresses()
             || bytes < COMPRESSED_BATCH_BYTES
-            || !self.pending.iter().all(Job::can_wait)
+            || !self.pending.iter().all(Job::is_plain_write)
         {
             return;
         }
@@ -309,7 +297,7 @@ impl Writer {
         let has_own_disk = self.shared.options.journal_dir.is_some();
         let is_large =
             bytes > if has_own_disk { journal::ITEM_BYTES_MAX } else { JOURNALED_BATCH_BYTES_MAX };
-        if is_large && self.pending.iter().all(Job::can_wait) {
+        if is_large && self.pending.iter().all(Job::is_plain_write) {
             // Replay skips the entries that the Db has, so one sync serves these and the journal's.
             return Ok(Commit::Db);
         }

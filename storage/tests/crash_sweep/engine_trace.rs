@@ -12,7 +12,6 @@ use rusd_testkit::store::FORMATS;
 use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::mpsc::{Receiver, channel};
-use std::time::Duration;
 
 /// Mark `2 * n` means that step `n` began, and `2 * n + 1` that it was acknowledged.
 pub const ACKNOWLEDGED: u64 = 1;
@@ -70,7 +69,6 @@ pub fn options(directory: &Path) -> Options {
         cache_bytes: 16 << 20,
         tail_bytes_max: 50_000,
         segment_bytes: 32 << 10,
-        coalesce: Duration::ZERO,
         cuts: |body| vec![Cut { offset: body.len() / 2, last_revision: 0 }],
         ..Options::default()
     }

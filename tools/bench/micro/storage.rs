@@ -169,7 +169,7 @@ fn apply(c: &mut Criterion) {
     group.finish();
 }
 
-/// The writer thread sleeps during group commit, so only CPU time measures the cost of an entry.
+/// The threads wait for each other, so only CPU time measures the cost of an entry.
 fn log_and_apply_cpu(c: &mut Criterion) {
     let mut group = c.benchmark_group("log_and_apply_cpu");
     let mut member = Member::filled();
