@@ -22,7 +22,7 @@ run: debug ## start one member on http://localhost:2379, until Ctrl-C
 debug: ## an unoptimized binary, target/debug/rusd, which the tests reuse
 	$(cargo_test) --test tidy --no-run
 
-build: ## the release binary, target/release/rusd; QUICK=1 is slightly slower, but much faster to rebuild
+build: ## the release binary, target/release/rusd; QUICK=1 runs slower, but rebuilds much faster
 	$(CARGO) build --release --bin rusd $(if $(QUICK),--config .cargo/quick.toml)
 
 test: ## every service, failover and the store; needs only Rust and a C compiler
