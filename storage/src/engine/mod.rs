@@ -76,7 +76,7 @@ pub use format::lowest_format;
 pub use incoming::IncomingDb;
 pub use metrics::EngineMetrics;
 pub use options::{Compression, Faults, Options, StorageFormat};
-pub(crate) use packed::PackedBody;
+pub use packed::PackedBody;
 pub use reclaim::ShrinkFrame;
 pub use sections::{Cut, FindCuts};
 pub(crate) use segments::IndexedFrame;
@@ -447,6 +447,12 @@ impl Engine {
         wanted: &[RangeInclusive<Revision>],
     ) -> Option<Vec<Piece>> {
         self.locate(id.0)?.1.read_pieces(wanted)
+    }
+
+    /// A verified frame as it is stored; `None` if it is still queued, replaced or damaged.
+    pub(crate) fn read_packed(&self, id: FrameId) -> Option<PackedBody> {
+        let (disk, location) = self.locate(id.0)?;
+        PackedBody::from_parts(location.read_parts(&disk, id.0).ok()??.1)
     }
 
     /// Whether a sealed segment awaits its index file, and the disk has room for it.

@@ -1,23 +1,38 @@
 //! A state frame's body, compressed as a segment stores it. A snapshot transfer sends this form, so
-//! that the receiver need not compress the frame again.
+//! that neither side needs to compress the frame again.
 //!
 //! It is a sequence of parts. Each is a codec number, a length (u32, little endian) and the bytes.
 
 use super::FRAME_BYTES_MAX;
 use super::body::{Codec, StoredPart, decode_body, encode_segment_body, has_segment_layout};
-use super::sections::{Cut, FindCuts};
+use super::sections::FindCuts;
 use bytes::{Buf, BufMut, Bytes};
 
-/// A body that has arrived in this form.
+/// A body in this form, and uncompressed.
 pub struct PackedBody {
     parts: Vec<StoredPart>,
     plain: Bytes,
 }
 
 impl PackedBody {
-    /// Compresses `plain`, and appends it to `out`.
-    pub fn encode(plain: &Bytes, cuts: &[Cut], out: &mut Vec<u8>) {
-        for part in encode_segment_body(plain, cuts) {
+    /// Compresses `plain`.
+    pub fn compress(plain: Bytes, cuts: FindCuts) -> Self {
+        Self { parts: encode_segment_body(&plain, &cuts(&plain)), plain }
+    }
+
+    /// The body that is stored as `parts`; `None` if one is malformed.
+    pub(super) fn from_parts(parts: Vec<StoredPart>) -> Option<Self> {
+        Some(Self { plain: decode_body(parts.iter().cloned())?, parts })
+    }
+
+    /// Whether any part is compressed.
+    pub fn is_compressed(&self) -> bool {
+        self.parts.iter().any(|part| part.codec != Codec::Plain)
+    }
+
+    /// Appends the body to `out`.
+    pub fn encode(&self, out: &mut Vec<u8>) {
+        for part in &self.parts {
             out.put_u8(part.codec.number());
             out.put_u32_le(u32::try_from(part.bytes.len()).expect("a part fits a slot"));
             out.extend_from_slice(&part.bytes);
@@ -34,8 +49,7 @@ impl PackedBody {
             let stored = (length <= bytes.len()).then(|| bytes.split_to(length))?;
             parts.push(StoredPart { codec, bytes: stored });
         }
-        let plain = decode_body(parts.iter().cloned())?;
-        (bytes.is_empty() && plain.len() == plain_len).then_some(Self { parts, plain })
+        Self::from_parts(parts).filter(|body| bytes.is_empty() && body.plain.len() == plain_len)
     }
 
     /// The uncompressed body.
@@ -52,6 +66,7 @@ impl PackedBody {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::engine::Cut;
     use proptest::prelude::*;
 
     fn cuts(body: &[u8]) -> Vec<Cut> {
@@ -62,7 +77,7 @@ mod tests {
     fn packed(bytes: usize) -> (Bytes, Vec<u8>) {
         let plain: Bytes = (0..bytes).map(|at| (at / 700) as u8).collect();
         let mut out = Vec::new();
-        PackedBody::encode(&plain, &cuts(&plain), &mut out);
+        PackedBody::compress(plain.clone(), cuts).encode(&mut out);
         (plain, out)
     }
 

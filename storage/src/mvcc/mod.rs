@@ -185,8 +185,13 @@ impl Store {
         from: i64,
         bytes_max: usize,
     ) -> Result<(Vec<Record>, i64), StorageError> {
+        let (records, next) = self.log.history(from, pin.revision(), bytes_max)?;
+        Ok((self.surviving(pin, records), next))
+    }
+
+    /// Those of the ascending `records` that survive the pinned compact revision.
+    pub(crate) fn surviving(&self, pin: &Pin, mut records: Vec<Record>) -> Vec<Record> {
         self.count_read(pin);
-        let (mut records, next) = self.log.history(from, pin.revision(), bytes_max)?;
         let compacted =
             records.partition_point(|record| record.revision.main <= pin.compact_revision());
         let newer = records.split_off(compacted);
@@ -202,7 +207,12 @@ impl Store {
             left.extend(records.iter().filter(stays).cloned());
         }
         left.extend(newer);
-        Ok((left, next))
+        left
+    }
+
+    /// The log that holds the records.
+    pub(crate) fn log(&self) -> &StateLog {
+        &self.log
     }
 
     /// The state machine's metrics.

@@ -26,7 +26,7 @@ pub use unit::find_cuts;
 pub(crate) use unit::{Change, Units, find_marks};
 
 use crate::command::state::Delta;
-use crate::engine::{Engine, FRAME_BYTES_MAX, FrameId, Piece, ShrinkFrame, StateFrame};
+use crate::engine::{Engine, FRAME_BYTES_MAX, FrameId, PackedBody, Piece, ShrinkFrame, StateFrame};
 use crate::error::StorageError;
 use crate::measure::Measures;
 use crate::types::{LogPosition, Record, Revision};
@@ -65,6 +65,10 @@ pub trait Frames: Send + Sync {
     ) -> Option<Vec<Piece>> {
         None
     }
+    /// A frame as it is stored; `None` if only its body can be read.
+    fn read_packed(&self, _id: FrameId) -> Option<PackedBody> {
+        None
+    }
     /// Blocks until the queue and the disk can take more frames. Hold no lock that Raft needs.
     fn make_room(&self, _shrink: ShrinkFrame<'_>) {}
 }
@@ -88,6 +92,9 @@ impl Frames for Engine {
     }
     fn read_pieces(&self, id: FrameId, wanted: &[RangeInclusive<Revision>]) -> Option<Vec<Piece>> {
         Engine::read_pieces(self, id, wanted)
+    }
+    fn read_packed(&self, id: FrameId) -> Option<PackedBody> {
+        Engine::read_packed(self, id)
     }
     fn make_room(&self, shrink: ShrinkFrame<'_>) {
         self.wait_for_queue();

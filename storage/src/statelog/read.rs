@@ -9,7 +9,7 @@ use super::StateLog;
 use super::frame_table::{FrameInfo, FrameTable};
 use super::recovery::damaged;
 use super::unit::{RecordRef, RecordRefs};
-use crate::engine::Piece;
+use crate::engine::{FrameId, PackedBody, Piece};
 use crate::error::StorageError;
 use crate::types::{Record, Revision};
 use bytes::Bytes;
@@ -209,6 +209,17 @@ impl StateLog {
                 return Ok((found.map(|record| copy_record(&record)).collect(), i64::MAX));
             }
         }
+    }
+
+    /// The frames that have main revisions from `from` on, in order, without the open frame.
+    pub(crate) fn frames_from(&self, from: i64) -> impl Iterator<Item = FrameInfo> {
+        let at = |main: i64| self.table.read().holding_or_after(main);
+        std::iter::successors(at(from), move |info| at(info.span.last_revision.checked_add(1)?))
+    }
+
+    /// See [`Frames::read_packed`](super::Frames::read_packed).
+    pub(crate) fn read_packed(&self, id: FrameId) -> Option<PackedBody> {
+        self.frames.read_packed(id)
     }
 
     /// The frame that `choose` selects, with what `read` gets of it. Retries if the frame is

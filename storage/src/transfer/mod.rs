@@ -17,7 +17,7 @@
 //! switch. An interrupted transfer is resumed if the received part is a valid prefix of the next
 //! snapshot (`progress.rs`). The records' units get synthetic log indexes 0, 1, and so on. Every
 //! unit took an entry and entry 0 changes no key, so these are all below the applied position,
-//! where the image is stored.
+//! where the image is stored. A frame that has nothing to omit is not rebuilt (`stored_frames.rs`).
 //!
 //! Hidden history that continuous backup still holds is sent too, because the receiver may become
 //! the leader that has to upload it. The image's feed says from which revision on.
@@ -25,6 +25,7 @@
 mod import;
 mod pinned_state;
 mod progress;
+mod stored_frames;
 
 pub use import::Import;
 pub use pinned_state::PinnedState;
@@ -203,7 +204,11 @@ impl Outgoing {
                     self.sent += PART_BYTES;
                     return Ok(Some([&[FRAME_PART], &rest[..PART_BYTES]].concat().into()));
                 }
-                let chunk = frame_chunk(frame, &rest, self.packs_frames && self.sent == 0);
+                let chunk = if self.packs_frames && self.sent == 0 {
+                    packed_chunk(&frame.span, &PackedBody::compress(rest, find_cuts))
+                } else {
+                    plain_chunk(frame, &rest)
+                };
                 self.ready.pop_front();
                 (self.sent, self.frames) = (0, self.frames + 1);
                 return Ok(Some(chunk));
@@ -222,6 +227,9 @@ impl Outgoing {
                     return Ok(Some(head));
                 }
                 NextChunk::Records(from) if from <= self.pin.revision() => {
+                    if let Some(chunk) = self.stored_frame(from) {
+                        return Ok(Some(chunk));
+                    }
                     self.fill(from)?;
                     // Everything read was dead. Send an empty chunk as a keepalive, so that neither
                     // side mistakes this for a stall.
@@ -253,8 +261,31 @@ impl Outgoing {
         chunk.into()
     }
 
+    /// The chunk of the next stored frame, if it can be sent as it is.
+    fn stored_frame(&mut self, from: i64) -> Option<Bytes> {
+        if !self.packs_frames {
+            return None;
+        }
+        let (body, records) = stored_frames::read(&self.store, &self.pin, from)?;
+        let first_revision = records.first()?.revision.main;
+        let last_revision = records.last()?.revision.main;
+        let first = LogPosition { term: self.position.term, index: self.units };
+        self.units += records.chunk_by(|a, b| a.revision.main == b.revision.main).count() as u64;
+        self.records += records.len() as u64;
+        self.frames += 1;
+        self.next = NextChunk::Records(last_revision + 1);
+        let last = LogPosition { index: self.units - 1, ..first };
+        Some(packed_chunk(&Span { first, last, first_revision, last_revision }, &body))
+    }
+
     fn fill(&mut self, from: i64) -> Result<(), StorageError> {
-        let (records, next) = self.store.pinned_history(&self.pin, from, CHUNK_BYTES)?;
+        let to = if self.packs_frames {
+            stored_frames::last_revision_before_next(&self.store, &self.pin, from)
+        } else {
+            self.pin.revision()
+        };
+        let (records, next) = self.store.log().history(from, to, CHUNK_BYTES)?;
+        let records = self.store.surviving(&self.pin, records);
         self.records += records.len() as u64;
         let mut open = OpenFrame::new(None);
         let mut main = None;
@@ -288,28 +319,29 @@ fn end_unit(open: &mut OpenFrame, at_least: usize) -> impl Iterator<Item = State
 }
 
 /// The last or only part of a frame's body (`rest`), preceded by the checksum of the whole body.
-fn frame_chunk(frame: &StateFrame, rest: &Bytes, is_packed: bool) -> Bytes {
-    let span = &frame.span;
-    let mut chunk = Vec::with_capacity(rest.len() + 64);
-    if is_packed {
-        chunk.put_u8(PACKED_FRAME);
-        chunk.put_u32_le(u32::try_from(rest.len()).expect("it fits a chunk"));
-    } else {
-        chunk.put_u8(FRAME);
-    }
-    chunk.put_u32_le(crc32c::crc32c(&frame.body));
+fn plain_chunk(frame: &StateFrame, rest: &[u8]) -> Bytes {
+    let mut chunk = vec![FRAME];
+    put_frame_header(&mut chunk, &frame.span, &frame.body);
+    chunk.extend_from_slice(rest);
+    chunk.into()
+}
+
+fn packed_chunk(span: &Span, body: &PackedBody) -> Bytes {
+    let mut chunk = vec![PACKED_FRAME];
+    chunk.put_u32_le(u32::try_from(body.plain().len()).expect("it fits a chunk"));
+    put_frame_header(&mut chunk, span, body.plain());
+    body.encode(&mut chunk);
+    chunk.into()
+}
+
+fn put_frame_header(chunk: &mut Vec<u8>, span: &Span, body: &[u8]) {
+    chunk.put_u32_le(crc32c::crc32c(body));
     for position in [span.first, span.last] {
         chunk.put_u64_le(position.term);
         chunk.put_u64_le(position.index);
     }
     chunk.put_i64_le(span.first_revision);
     chunk.put_i64_le(span.last_revision);
-    if is_packed {
-        PackedBody::encode(rest, &find_cuts(rest), &mut chunk);
-    } else {
-        chunk.extend_from_slice(rest);
-    }
-    chunk.into()
 }
 
 /// The uncompressed length that a packed frame declares; `None` for any other chunk.

@@ -2,13 +2,15 @@
 //! or restarts where resuming would be wrong.
 
 use bytes::Bytes;
+use rand::rngs::StdRng;
+use rand::{RngExt, SeedableRng};
 use rusd_storage::command::proposal::Command as Kind;
 use rusd_storage::command::*;
 use rusd_storage::raft::types::SnapshotMeta;
 use rusd_storage::transfer::{Outgoing, Progress, Receiver};
 use rusd_testkit::store::moving::{VisibleState, chunks, feed, install, outgoing, switch, visible};
-use rusd_testkit::store::{Member, put};
-use rusd_testkit::values::incompressible;
+use rusd_testkit::store::{FORMATS, Member, put};
+use rusd_testkit::values::{incompressible, mixed};
 use std::path::Path;
 use tempfile::TempDir;
 
@@ -337,4 +339,62 @@ async fn a_mismatched_transfer_restarts() {
     left.chunk(chunks(&mut outgoing(&mut old).await.1)[0].clone()).expect_err("an older snapshot");
     drop(left);
     assert_eq!(db_directories(&home), 1);
+}
+
+/// Mostly puts of new keys, so that some frames stay whole and others get dead records or deltas.
+fn random_command(random: &mut StdRng, revision: i64) -> Kind {
+    let old_key = format!("key{}", random.random_range(0..revision));
+    let value = mixed(revision, random.random_range(1..12_000));
+    let put_one = |sub| Operation {
+        operation: Some(operation::Operation::Put(put(&format!("key{revision}/{sub}"), &value, 0))),
+    };
+    match random.random_range(0..100) {
+        0..2 => Kind::LeaseGrant(LeaseGrant { id: random.random_range(1..i64::MAX), ttl_secs: 60 }),
+        2..4 => {
+            Kind::Compact(Compact { revision: revision - random.random_range(0..revision.min(40)) })
+        }
+        4..8 => Kind::DeleteRange(DeleteRange { key: old_key.into(), ..DeleteRange::default() }),
+        8..14 => Kind::Put(put(&old_key, &value, 0)),
+        14..20 => {
+            let success = (0..random.random_range(0..12)).map(put_one).collect();
+            Kind::Txn(Txn { success, ..Txn::default() })
+        }
+        _ => Kind::Put(put(&format!("key{revision}"), &value, 0)),
+    }
+}
+
+/// The model is a member that applies the same commands and never receives a snapshot. Each
+/// transfer breaks, and the other sender finishes it with its different frames.
+#[tokio::test]
+async fn a_state_that_is_passed_on_through_many_members_equals_the_original() {
+    let mut random = StdRng::seed_from_u64(rusd_testkit::seed());
+    let (mut model, mut holder) = (TempMember::new(), TempMember::new());
+    for round in 0..6 {
+        for _ in 0..100 {
+            let command = random_command(&mut random, model.member.revision());
+            let expected = model.member.apply(command.clone()).await;
+            assert_eq!(holder.member.apply(command).await.is_ok(), expected.is_ok());
+        }
+        for home in [&mut model, &mut holder] {
+            // The hash at the compact revision itself is not the same on every member.
+            home.member.put("round", "ends").await.expect("a put");
+            if random.random() {
+                home.member.run_gc();
+            }
+            home.member.settle().await;
+        }
+        let mut senders = [&mut model, &mut holder];
+        senders.rotate_left(random.random_range(0..2));
+        let sent = chunks(&mut outgoing(&mut senders[0].member).await.1);
+        let directory = tempfile::tempdir().expect("a directory");
+        let member = Member::in_format(directory.path(), FORMATS[random.random_range(0..5).min(2)]);
+        let mut next = TempMember { directory, member };
+        let left = interrupted_receiver(&next, &sent[..random.random_range(0..sent.len())]);
+        let (meta, rest) = outgoing(&mut senders[1].member).await;
+        complete(&mut next, left, &meta, rest).await;
+        let expected = (visible(&model.member), hashes(&model.member));
+        assert_same(&next.member, &expected, &format!("after transfer {round}"));
+        holder = next.restart().await;
+        assert_same(&holder.member, &expected, &format!("after restart {round}"));
+    }
 }

@@ -2,8 +2,10 @@
 
 use rusd_storage::command::proposal::Command as Kind;
 use rusd_storage::command::*;
+use rusd_storage::engine::StorageFormat;
 use rusd_testkit::store::moving::{chunks, directories, install, outgoing, visible};
 use rusd_testkit::store::{Member, put};
+use rusd_testkit::values::compressible;
 
 #[tokio::test]
 async fn all_parts_move_and_stay_after_a_restart() {
@@ -199,4 +201,50 @@ async fn an_image_larger_than_a_message_goes_in_parts() {
     rusd_testkit::store::moving::switch(&mut receiver, &meta, taking).await;
     assert_eq!(visible(&receiver), visible(&sender));
     assert_eq!(receiver.opened.state.members(), sender.opened.state.members());
+}
+
+/// The first frame has a lease, and one in the middle has a record that is not yet erased.
+#[tokio::test]
+async fn only_frames_with_something_to_omit_are_rebuilt() {
+    let (from, to) = directories();
+    let mut sender = Member::in_format(from.path(), StorageFormat::Segmented);
+    sender.apply(Kind::LeaseGrant(LeaseGrant { id: 7, ttl_secs: 60 })).await.expect("a lease");
+    for key in (0..42).chain([20]) {
+        sender.put(&format!("key{key}"), &compressible(key, 14_000)).await.expect("a put");
+    }
+    sender.settle().await;
+    sender.compact(sender.revision()).await;
+    sender.put("last", "").await.expect("a put");
+    let (meta, mut outgoing) = outgoing(&mut sender).await;
+    let sent = chunks(&mut outgoing);
+
+    let files = |path: &std::path::Path| {
+        std::fs::read_dir(path).into_iter().flatten().map(|entry| entry.expect("listed").path())
+    };
+    let segments = files(from.path()).filter(|path| path.to_string_lossy().contains("/state-"));
+    let read = |path| std::fs::read(path).expect("a segment");
+    let stored = segments.flat_map(|path| files(&path)).map(read).collect::<Vec<_>>().concat();
+    // The only part of a packed frame follows 62 bytes of headers.
+    let frames = sent.iter().filter(|chunk| chunk[0] == 6).map(|chunk| &chunk[62..]);
+    let is_stored = |part: &[u8]| stored.windows(part.len()).any(|window| window == part);
+    let kinds: String = frames.map(|part| if is_stored(part) { 's' } else { 'r' }).collect();
+    assert_eq!(kinds, "rssssrsssssr", "s is a stored frame, and r is a rebuilt one");
+
+    let mut receiver = Member::open(to.path());
+    install(&mut receiver, &meta, sent).await;
+    assert_eq!(visible(&receiver), visible(&sender));
+}
+
+#[tokio::test]
+async fn frames_are_merged_for_a_receiver_that_accepts_no_packed_ones() {
+    let (from, _to) = directories();
+    let mut sender = Member::open(from.path());
+    for key in 0..6 {
+        sender.put(&format!("key{key}"), &compressible(key, 20_000)).await.expect("a put");
+        sender.settle().await;
+    }
+    let (_, mut outgoing) = outgoing(&mut sender).await;
+    outgoing.pack_frames(false);
+    let kinds: Vec<u8> = chunks(&mut outgoing).iter().map(|chunk| chunk[0]).collect();
+    assert_eq!(kinds, [1, 2, 2, 3], "the head, two frames and the end");
 }
