@@ -305,3 +305,25 @@ fn a_frame_is_cut_between_revisions_and_each_record_is_found_in_its_section() {
         assert_eq!(log.history(from, to, usize::MAX).expect("sound"), (expected.to_vec(), to + 1));
     }
 }
+
+/// A frame that a snapshot has sent as it was stored keeps the sender's positions. They may equal
+/// those of its neighbours, or that of the image.
+#[test]
+fn units_with_equal_positions_survive_garbage_collection() {
+    let (frames, log) = log();
+    let kept = [record(2, 0, 10), record(3, 0, 10)];
+    let garbage = record(4, 0, 40_000);
+    for record in kept.iter().chain([&garbage]) {
+        write(&log, 5, std::slice::from_ref(record), &[]);
+    }
+    write(&log, 5, &[], &[delta::Delta::Image(Image::default())]);
+    log.flush();
+    write(&log, 6, &[], &[]);
+    log.flush();
+    log.mark_all_dead([dead(&garbage)].into_iter());
+    while log.compact_step(&|record| *record != garbage).expect("sound") {}
+    assert_eq!(log.history(3, 4, usize::MAX).expect("readable").0, kept[1..]);
+    let (records, (_, deltas, _)) = recover(&frames);
+    assert_eq!(records, kept);
+    assert_eq!(deltas, [(at(5), Delta::of(delta::Delta::Image(Image::default())))]);
+}
