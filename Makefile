@@ -56,7 +56,7 @@ book: ## the manual as target/book/index.html, with its links checked; needs Pyt
 	scripts/book.py target/book
 
 ARCH ?= amd64 arm64
-package: ## dist/: archives, Debian packages, images and a chart for ARCH="amd64 arm64"; up to half an hour for each
+package: ## dist/: archives, Debian packages, images and a chart for ARCH="amd64 arm64"; up to an hour for each
 	scripts/package-build.sh $(ARCH)
 	scripts/package.sh $(ARCH)
 	$(if $(filter amd64,$(ARCH)),scripts/package-build.sh --check-size)

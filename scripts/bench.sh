@@ -33,7 +33,7 @@ measure() { # measure BINARY FLAGS...
     tools/bin/bench -rusd "$@" "${flags[@]}"
 }
 publish() {
-    # The packaged binary is not built here, because that takes up to half an hour.
+    # The packaged binary is not built here, because that takes up to an hour.
     local packaged
     packaged=target/package/$(uname -m | sed 's/x86_64/amd64/; s/aarch64/arm64/')/rusd
     if [ -n "${RUSD_BIN:-}" ]; then

@@ -11,7 +11,7 @@
 #
 # Needs `rustup target add x86_64-unknown-linux-musl aarch64-unknown-linux-musl`. C code (jemalloc,
 # aws-lc) is compiled by musl-gcc (Debian's musl-tools) for the host architecture, and by zig when
-# cross-compiling (`pip install ziglang cargo-zigbuild`). A build takes 15 minutes on two cores;
+# cross-compiling (`pip install ziglang cargo-zigbuild`). A build takes 30 minutes on two cores;
 # CARGO_BUILD_BUILD_DIR sets the directory for intermediate files.
 #
 # The Linux binary for the host architecture is built twice, for profile-guided optimization (PGO).
@@ -24,7 +24,7 @@ set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
 archs=("$@")
 [ $# -gt 0 ] || archs=(amd64 arm64)
-# This catches size regressions: 8 % above the 37.9 MB of amd64.
+# This catches size regressions: 4 % above the 39.3 MB of amd64.
 bytes_max=40900000
 if [ "${1:-}" = --check-size ]; then
     bytes=$(stat -c %s target/package/amd64/rusd)
