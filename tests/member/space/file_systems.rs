@@ -89,3 +89,16 @@ async fn a_member_does_without_a_full_wal_dir() {
         disk.top_up();
     }
 }
+
+/// Tests drop the cluster first, because its members use the disk.
+#[test]
+fn a_cluster_that_is_dropped_before_its_disk_leaves_no_image() {
+    let cluster = Cluster::prepare(1, &[]);
+    let root = cluster.root().to_owned();
+    let disk = match Disk::new(&root, "dropped", 16) {
+        Ok(disk) => disk,
+        Err(error) => return skipped("the cleanup of a disk", &error),
+    };
+    drop((cluster, disk));
+    assert!(!root.exists(), "{} remains", root.display());
+}

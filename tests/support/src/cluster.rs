@@ -373,6 +373,9 @@ impl Drop for Cluster {
         self.members.iter_mut().for_each(|member| member.process = None);
         if std::thread::panicking() && self.directory.is_some() {
             eprintln!("data and logs are kept in {}", self.keep().display());
+        } else if self.directory.is_some() {
+            #[cfg(target_os = "linux")]
+            crate::disk::unmount_all(self.root());
         }
     }
 }

@@ -38,6 +38,17 @@ fn run(command: &str, arguments: &[&Path]) -> Result<(), String> {
     }
 }
 
+/// Unmounts the disks in this directory, because a mount point cannot be deleted.
+pub fn unmount_all(directory: &Path) {
+    let entries = std::fs::read_dir(directory).into_iter().flatten().flatten();
+    for path in entries.map(|entry| entry.path()) {
+        if path.extension().is_some_and(|extension| extension == "disk") {
+            // This fails if the disk was dropped earlier.
+            let _ = run("umount", &[&path]);
+        }
+    }
+}
+
 impl Disk {
     /// Makes and mounts a disk of this size, with its image and mount point below `directory`.
     ///
@@ -177,7 +188,9 @@ impl Disk {
 
 impl Drop for Disk {
     fn drop(&mut self) {
-        if let Err(error) = self.unmount() {
+        if let Err(error) = self.unmount()
+            && self.mount.exists()
+        {
             eprintln!("{} stays mounted: {error}", self.mount.display());
         }
     }
