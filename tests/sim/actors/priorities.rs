@@ -35,8 +35,9 @@ async fn run(cluster: &Cluster) {
         checks::writes_through(cluster, &others).await;
         sleep(cluster.world.election_timeout * 3).await;
         cluster.restart(preferred);
-        // That would be long enough for a voter without setbacks.
-        sleep(cluster.world.election_timeout * 15 + RETRY_DELAY * 10).await;
+        // That would be long enough for a voter without setbacks. The leader counts the wait in
+        // its own election timeouts, and those may be the shortest.
+        sleep(cluster.world.shortest_election_timeout() * 15 + RETRY_DELAY * 10).await;
         if round >= 2 && cluster.leader().await == Some(preferred) {
             cluster.violation(format!("{} keeps failing, and leads", name(preferred)));
         }
