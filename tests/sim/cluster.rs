@@ -52,6 +52,8 @@ pub struct Seat {
     pub disk: Cell<Disk>,
     /// The flags that tell it how to find its cluster.
     pub bootstrap_flags: RefCell<Vec<String>>,
+    /// The election timeout of its latest process.
+    pub election_timeout: Cell<Duration>,
 }
 
 pub struct Cluster {
@@ -371,6 +373,7 @@ impl Cluster {
             println!("start {} with {segments} {}", name(seat), drawn.join(" "));
             [vec![segments], self.fixed_flags(seat), drawn].concat()
         };
+        state.election_timeout.set(election_timeout(&flags));
         state.is_running.set(true);
         state.is_paused.set(false);
         state.is_asleep.set(false);
@@ -462,6 +465,12 @@ impl Cluster {
             }
         }
     }
+}
+
+/// The election timeout of a member with these flags. The last flag counts, and the default is 1 s.
+fn election_timeout(flags: &[String]) -> Duration {
+    let millis = flags.iter().rev().find_map(|flag| flag.strip_prefix("--election-timeout="));
+    Duration::from_millis(millis.map_or(1000, |millis| millis.parse().expect("a number")))
 }
 
 /// Whether a member may exit because of this disk. A slow or hung disk is no reason.

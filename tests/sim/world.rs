@@ -183,15 +183,6 @@ impl World {
         Duration::from_secs(7).max(self.election_timeout * 7) + Duration::from_secs(3)
     }
 
-    /// The shortest election timeout that any member can have.
-    pub fn shortest_election_timeout(&self) -> Duration {
-        if self.has_mixed_timeouts {
-            Duration::from_millis(MIXED_ELECTION_MILLIS[0])
-        } else {
-            self.election_timeout
-        }
-    }
-
     /// Prints it, as the beginning of the timeline.
     pub fn describe(&self) {
         println!("{} members for {:?} with {}", self.members, self.duration, self.flags.join(" "));

@@ -6,7 +6,12 @@ use crate::checks::{self, RETRY_DELAY};
 use crate::cluster::{Cluster, name};
 use crate::scenario::episode;
 use rusd_sim::protocol::Command;
+use std::time::Duration;
 use tokio::time::sleep;
+
+/// How long all members need to see that a running voter is fit. They ping it at least once a
+/// second, and look at the result once a second.
+const OBSERVATION_TIME: Duration = Duration::from_secs(4);
 
 pub const ACTOR: Actor = Actor {
     name: "priorities",
@@ -30,14 +35,24 @@ async fn run(cluster: &Cluster) {
     while cluster.leader().await != Some(preferred) {
         sleep(RETRY_DELAY * 5).await;
     }
+    // It may have just won an ordinary election among restarted members. They count a failure only
+    // for a voter that they have seen fit.
+    checks::recovery(cluster).await;
+    sleep(OBSERVATION_TIME).await;
     for round in 0..4 {
         cluster.stop(preferred, Command::Kill);
         checks::writes_through(cluster, &others).await;
         sleep(cluster.world.election_timeout * 3).await;
+        let leader = loop {
+            match cluster.leader().await {
+                Some(leader) => break leader,
+                None => sleep(RETRY_DELAY).await,
+            }
+        };
         cluster.restart(preferred);
-        // That would be long enough for a voter without setbacks. The leader counts the wait in
-        // its own election timeouts, and those may be the shortest.
-        sleep(cluster.world.shortest_election_timeout() * 15 + RETRY_DELAY * 10).await;
+        // The leader counts in its own election timeouts. It waits for 10 of them after the first
+        // failure, and for 40 after the third.
+        sleep(cluster.seats[leader].election_timeout.get() * 15 + RETRY_DELAY * 10).await;
         if round >= 2 && cluster.leader().await == Some(preferred) {
             cluster.violation(format!("{} keeps failing, and leads", name(preferred)));
         }
