@@ -5,9 +5,7 @@ use crate::codec::{self, Malformed};
 use crate::common_log::CommonLog;
 use crate::conflicts::Conflicts;
 use crate::contact::ElectionContact;
-use crate::membership::{
-    Acknowledged, FencingReason, MemberBinding, Rejection, Rejections, Verdict,
-};
+use crate::membership::{Acknowledged, MemberBinding, Rejection, Rejections, Verdict, lost_vote};
 use crate::peer_admission::{self, Fenced};
 use crate::route::{self, Closer, Redial, Route};
 use crate::timeouts::Timeouts;
@@ -139,6 +137,8 @@ pub struct PeerLinks {
     pub contact: ElectionContact,
     /// The newest vote that this member has started to persist.
     vote: Arc<VoteCell>,
+    /// The vote that was on disk when this process started.
+    first_vote: Option<Vote>,
     /// Heartbeats that were so late that this member must have been overloaded.
     pub late_heartbeats: Counter,
     /// Number of snapshots that are being sent or may soon be resumed. No new one should be built
@@ -186,6 +186,7 @@ impl PeerLinks {
             fenced: Fenced::default(),
             timeouts,
             contact: ElectionContact::default(),
+            first_vote: vote.get(),
             vote,
             late_heartbeats: Counter::default(),
             snapshots_in_flight: Arc::default(),
@@ -383,25 +384,19 @@ impl PeerLinks {
         self.metrics.read().iter().map(|(id, metrics)| (*id, metrics.clone())).collect()
     }
 
-    /// Validates the vote in a response, which openraft would adopt unchecked. A member persists
-    /// its vote before it campaigns, so no peer can know of a later term in which this member was
-    /// candidate or leader. If one does, this member has lost that vote, and would become leader of
-    /// that term again without an election.
+    /// Validates the vote in a response, which openraft would adopt unchecked.
     ///
     /// # Errors
     /// The vote is implausible, or this member was rolled back.
     pub(crate) fn check_vote(&self, vote: &Vote) -> Result<(), Malformed> {
         let own = self.vote.get();
         codec::check_term_jump(vote, own)?;
-        let (term, me) = (vote.leader_id.term, self.roster.caller().member_id);
+        let me = self.roster.caller().member_id;
         // A member without any vote is new.
-        let Some(own) = own.filter(|own| vote.leader_id.voted_for == me && *own < *vote) else {
+        let Some(reason) = own.and_then(|own| lost_vote(me, self.first_vote, own, *vote)) else {
             return Ok(());
         };
-        let known = if own.leader_id.term < term { "was a candidate" } else { "was elected" };
-        self.fenced.set(FencingReason::RolledBack(format!(
-            "its peers report that it {known} in term {term}, but it has no record of that"
-        )));
+        self.fenced.set(reason);
         Err(Malformed("vote that this member has lost"))
     }
 

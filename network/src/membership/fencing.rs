@@ -6,6 +6,7 @@
 use super::admission::{MemberBinding, Verdict, differ};
 use crate::caller::{Caller, DataDirBindings};
 use rusd_storage::cluster::Origin;
+use rusd_storage::raft::types::Vote;
 use rusd_storage::types::LogPosition;
 use std::collections::BTreeMap;
 
@@ -204,6 +205,30 @@ impl Acknowledged {
     }
 }
 
+/// Decides whether the member `me` must be fenced because of a vote that a peer has `reported`. Its
+/// own vote was `first` when it started, and is `own` now.
+///
+/// A member syncs its vote before it campaigns, so no peer can know of a candidacy that the member
+/// has forgotten. If one does, the member could lead that term a second time.
+///
+/// A crash may rightly lose the victory of the `first` candidacy. A leader writes its victory with
+/// its first entries, and a follower may sync those earlier. A member never resumes that candidacy.
+pub(crate) fn lost_vote(
+    me: u64,
+    first: Option<Vote>,
+    own: Vote,
+    reported: Vote,
+) -> Option<FencingReason> {
+    let (candidacy, term) = (reported.leader_id, reported.leader_id.term);
+    let is_first = first.is_some_and(|first| first.leader_id == candidacy);
+    (candidacy.voted_for == me && own < reported && !is_first).then(|| {
+        let known = if own.leader_id.term < term { "was a candidate" } else { "was elected" };
+        FencingReason::RolledBack(format!(
+            "its peers report that it {known} in term {term}, but it has no record of that"
+        ))
+    })
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -240,6 +265,22 @@ mod tests {
         assert_eq!(stops(7, Caller { member_id: 0, ..member(2, 7) }, &[]), [false, true]);
         assert_eq!(stops(0, member(2, 0), &[]), [true, true], "stores of an older release");
         assert_eq!(stops(0, member(5, 0), &[]), [false, false]);
+    }
+
+    #[test]
+    fn a_crash_may_lose_only_the_victory_of_the_last_candidacy() {
+        let (candidate, leader) = (Vote::new, Vote::new_committed);
+        let is_fenced = |first, own, reported| lost_vote(1, Some(first), own, reported).is_some();
+        let is_fenced_at_start = |own, reported| is_fenced(own, own, reported);
+        assert!(!is_fenced_at_start(candidate(2, 1), leader(2, 1)), "it crashed before its sync");
+        assert!(!is_fenced_at_start(leader(2, 1), leader(2, 1)));
+        assert!(!is_fenced_at_start(leader(3, 2), leader(2, 1)), "the peer lags");
+        assert!(!is_fenced_at_start(leader(2, 1), leader(3, 2)), "this member lags");
+        assert!(is_fenced_at_start(leader(1, 1), candidate(2, 1)));
+        assert!(is_fenced_at_start(leader(1, 2), leader(2, 1)));
+        assert!(is_fenced_at_start(candidate(2, 2), leader(2, 1)), "it has voted twice");
+        assert!(is_fenced(leader(1, 2), candidate(2, 1), leader(2, 1)), "it repeats a campaign");
+        assert!(!is_fenced(leader(1, 2), candidate(2, 1), candidate(2, 1)), "it gets a vote");
     }
 
     #[test]

@@ -17,7 +17,7 @@
 //! |---|---|
 //! | [`decide_bootstrap`] | May this empty member bootstrap a cluster? |
 //! | [`admit`] | May this peer's request reach Raft? |
-//! | [`Rejections::fence`], [`Acknowledged`] | Must this member stop serving? |
+//! | [`Rejections::fence`], [`Acknowledged`], `lost_vote` | Must this member stop serving? |
 //! | [`Standing::counts`] | Does this vote count? |
 //! | [`Voters`] | When does a new voter get its vote, and which changes are safe? |
 //! | [`may_promote`], [`first_voter`] | May these standbys become a cluster, and who begins it? |
@@ -31,8 +31,8 @@ mod voters;
 
 pub use admission::{MemberBinding, Verdict, admit};
 pub use bootstrap::{BootstrapAction, GracePeriod, InitialPeer, decide_bootstrap, votes_for};
-pub(crate) use fencing::MAX_PEERS;
 pub use fencing::{Acknowledged, FencingReason, LocalView, Rejection, Rejections};
+pub(crate) use fencing::{MAX_PEERS, lost_vote};
 pub use standbys::{PromotionRefusal, STANDBYS_MAX, first_voter, may_promote};
 pub use standing::Standing;
 pub use voters::{UnsafeChange, Voters, is_voter};
