@@ -389,11 +389,14 @@ impl Cluster {
 
     /// Kills all members, and starts them with these further flags until it is called again.
     pub async fn restart_all_with(&self, flags: Vec<String>) {
+        self.members().into_iter().for_each(|seat| self.stop(seat, Command::Kill));
+        self.start_all_with(flags).await;
+    }
+
+    /// Like [`Self::restart_all_with`], but leaves the running members alone.
+    pub async fn start_all_with(&self, flags: Vec<String>) {
         self.extra_flags.replace(flags);
-        for seat in self.members() {
-            self.stop(seat, Command::Kill);
-            self.restart(seat);
-        }
+        self.members().into_iter().for_each(|seat| self.restart(seat));
         checks::recovery(self).await;
     }
 

@@ -1,12 +1,13 @@
 //! Counts elections. An idle cluster has none. A leader transfer takes one, which its target wins,
 //! even if syncs take longer than the election timeout. Any other fault may rightly cause more
-//! elections, so these checks run before the first. So does the check of one-way links.
+//! elections, so these checks run before the first. So do the checks of one-way links, and of a
+//! power cut right after the election.
 
 use crate::checks;
 use crate::cluster::{Cluster, name, request};
 use crate::faults::{self, Fault};
 use rusd::pb::etcdserverpb::{MoveLeaderRequest, StatusResponse};
-use rusd_sim::protocol::{Disk, Link, Nanos};
+use rusd_sim::protocol::{Command, Disk, Link, Nanos};
 use std::time::Duration;
 
 const STATUS_TIMEOUT: Duration = Duration::from_secs(1);
@@ -97,6 +98,23 @@ async fn transfer(cluster: &Cluster, slow: SlowDisks) {
     for seat in cluster.members() {
         cluster.set_disk(seat, cluster.healthy_disk(seat));
     }
+    // The previous release takes a forgotten victory for a rollback.
+    if slow == SlowDisks::Target && !world.has_former_members {
+        blackout(cluster, target).await;
+    }
+}
+
+/// The followers have synced the new leader's victory, but its own sync is still under way. It has
+/// acknowledged nothing that it loses, so it must return like the others.
+async fn blackout(cluster: &Cluster, leader: usize) {
+    println!("BLACKOUT before the new leader's first sync");
+    let members = cluster.members();
+    members.iter().for_each(|seat| cluster.stop(*seat, Command::PowerCut));
+    cluster.restart(leader);
+    // The followers wait longer, so that the leader campaigns while they still know its victory.
+    let patient = format!("--election-timeout={}", cluster.world.election_timeout.as_millis() * 10);
+    cluster.start_all_with(vec![patient]).await;
+    cluster.restart_all_with(Vec::new()).await;
 }
 
 /// The first status that shows a leader of the term after `term`, or an even later term.

@@ -56,6 +56,7 @@ const RARE_PATHS: &[(&str, &str)] = &[
     ("new cluster forced", "CHANGE ForceNewCluster"),
     ("new voter needed for the quorum", "fails before"),
     ("transfer on slow disks", "the target has won its election"),
+    ("blackout after an election", "before the new leader's first sync"),
     ("lease id reused", " reused leases"),
     ("lock acquired by a retry", "acquired by a retry"),
     ("waiter without a lease refused", "refused a waiter without a lease"),
