@@ -76,8 +76,11 @@ pub async fn episode_of(cluster: &Cluster, fault: NameFault) {
         }
     }
     cluster.pause(12).await;
-    // The right address is among the answers, so these may last for ever.
-    if matches!(fault, Slow | DroppingAddress | ExtraAddress) {
+    // The right address is among the answers, so these may last for ever. But the previous release
+    // does not try the next address after a failed TLS handshake.
+    let has_former_tls = cluster.world.has_former_members && cluster.world.tokens.is_some();
+    if matches!(fault, Slow | DroppingAddress) || (matches!(fault, ExtraAddress) && !has_former_tls)
+    {
         checks::recovery(cluster).await;
     }
     println!("HEAL DNS");
