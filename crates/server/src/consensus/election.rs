@@ -83,7 +83,9 @@ pub async fn run(consensus: Arc<Consensus>, early: bool, delay: Duration) {
                 !previous.is_some_and(|at| consensus.has_won_pre_vote(at))
             } else {
                 challenged = None;
-                consensus.pre_vote
+                // openraft's voters do not adopt the term of a candidate with a shorter log. If
+                // it kept raising its term, it would depose each leader that they elect.
+                consensus.pre_vote || was_behind
             };
             consensus.campaign(pre_vote).await;
             (since, may_defer) = (Instant::now(), true);
