@@ -58,7 +58,8 @@ async fn run(cluster: &Cluster) {
         () = episode(cluster, false) => {}
         () = others_write => {}
     }
-    if cluster.chance(0.5) {
+    // In the previous release, a diverged member that lags never opens its client ports.
+    if cluster.chance(0.5) && !cluster.world.has_former_members {
         fall_behind(cluster, seat).await;
     }
     let read =
