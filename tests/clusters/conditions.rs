@@ -249,6 +249,27 @@ async fn a_member_that_cannot_dial_follows_a_leader_without_pre_vote() {
     retry("a write", || healthy.put("k", "v")).await;
 }
 
+/// Its timeout is the shortest. If each of its campaigns raised its term, it would depose every
+/// leader that the others elect, since they do not adopt the term of a candidate with a shorter log.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_member_with_a_shorter_log_does_not_outrun_the_others_terms() {
+    let mut cluster = Cluster::prepare(3, &["--pre-vote=false", "--heartbeat-interval=50"]);
+    cluster.start_all();
+    cluster.wait_all().await;
+    wait_equal(&cluster, &[0, 1, 2]).await;
+    cluster.kill(0);
+    let healthy = client(&cluster, 1);
+    retry("a write that one member misses", || healthy.put("k", "v")).await;
+    (1..3).for_each(|member| cluster.kill(member));
+    for (member, millis) in cluster.members.iter_mut().zip([250, 4000, 4000]) {
+        member.flags.push(format!("--election-timeout={millis}"));
+        member.flags.push("--initial-election-tick-advance=false".into());
+    }
+    cluster.start_all();
+    cluster.wait_all().await;
+    assert_eq!(client(&cluster, 0).get("k").await.expect("a read"), Some(b"v".to_vec()));
+}
+
 /// The leader's disk hangs, so with two members nothing commits, and the forwarded batches are
 /// still waiting for their results when consensus stops.
 #[tokio::test(flavor = "multi_thread")]
