@@ -379,7 +379,9 @@ impl Cluster {
         state.is_asleep.set(false);
         state.starts.set(state.starts.get() + 1);
         state.may_exit.set(is_fatal(state.disk.get()));
-        let is_former = self.world.has_former_members && self.chance(0.5);
+        // In the previous release, a diverged member that lags never opens its client ports.
+        let is_diverged = state.differs.get() && state.is_in_transition.get();
+        let is_former = self.world.has_former_members && self.chance(0.5) && !is_diverged;
         if is_former {
             println!("{} runs the previous release", name(seat));
         }

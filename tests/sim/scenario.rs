@@ -36,7 +36,10 @@ pub fn run(seed: u64, unknown_flags: &str, focus: &str, has_former_release: bool
     if world.has_damage {
         world.changes.retain(|change| change.adds());
     }
-    world.has_former_members &= has_former_release;
+    // Without pre-vote, a member of the previous release can depose each new leader, if it has the
+    // shorter log and the shorter timeout.
+    let lacks_pre_vote = world.flags.iter().any(|flag| flag == "--pre-vote=false");
+    world.has_former_members &= has_former_release && !(lacks_pre_vote && world.has_mixed_timeouts);
     if focus.is_empty() {
         actors::add_to(&mut world, &mut random);
     } else if !actors::focus_on(&mut world, focus) {

@@ -58,8 +58,7 @@ async fn run(cluster: &Cluster) {
         () = episode(cluster, false) => {}
         () = others_write => {}
     }
-    // In the previous release, a diverged member that lags never opens its client ports.
-    if cluster.chance(0.5) && !cluster.world.has_former_members {
+    if cluster.chance(0.5) {
         fall_behind(cluster, seat).await;
     }
     let read =

@@ -17,7 +17,7 @@
 use super::{Actor, Phase};
 use crate::checks::{REQUEST_TIMEOUT, RETRY_DELAY};
 use crate::cluster::{Cluster, Connections, name, request_over, until_ok};
-use crate::security::{self, permission};
+use crate::security::{self, Tokens, permission};
 use futures::future::join_all;
 use rusd::pb::etcdserverpb::watch_request::RequestUnion;
 use rusd::pb::etcdserverpb::{self as pb, ResponseHeader};
@@ -76,18 +76,17 @@ async fn run(cluster: &Cluster) {
     security::enable_users(cluster).await;
     let enabled_at = until_ok(cluster, async |client| client.put("other/alive", "yes").await).await;
     let connections = Connections::new(cluster);
+    let mut revocations = vec![RevokePermission, RevokeRole, DeleteRole, DeleteUser];
+    // The previous release accepts a simple token for a moment after its password has changed.
+    if !cluster.world.has_former_members || cluster.world.tokens != Some(Tokens::Simple) {
+        revocations.push(ChangePassword);
+    }
     for number in (0..).take_while(|_| !cluster.are_faults_over.get()) {
         let round = Round {
             cluster,
             connections: &connections,
             name: format!("other/users/{number}/"),
-            revocation: cluster.pick(&[
-                RevokePermission,
-                RevokeRole,
-                DeleteRole,
-                DeleteUser,
-                ChangePassword,
-            ]),
+            revocation: cluster.pick(&revocations),
             enabled_at,
             is_grant_sent: Cell::new(false),
             revoked_at: Cell::new(None),
