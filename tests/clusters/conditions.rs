@@ -250,7 +250,7 @@ async fn a_member_that_cannot_dial_follows_a_leader_without_pre_vote() {
 }
 
 /// Its timeout is the shortest. If each of its campaigns raised its term, it would depose every
-/// leader that the others elect, since they do not adopt the term of a candidate with a shorter log.
+/// leader that the others elect. They do not adopt the term of a candidate with a shorter log.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_member_with_a_shorter_log_does_not_outrun_the_others_terms() {
     let mut cluster = Cluster::prepare(3, &["--pre-vote=false", "--heartbeat-interval=50"]);
