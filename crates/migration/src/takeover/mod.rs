@@ -89,7 +89,8 @@ pub enum TakeOverError {
     Two { member: PathBuf, new: PathBuf },
     #[error(
         "the member has been permanently removed from the cluster. If a preStop hook did that, run \
-         `kubectl rollout undo`, and remove the hook before you migrate"
+         `kubectl rollout undo`, and remove the hook before you migrate. Under Bitnami's chart, \
+         turn disasterRecovery off in that undo, or its start script restores an old snapshot"
     )]
     Removed,
     #[error("the log belongs to member {0:x}, which is not in the database")]
