@@ -23,7 +23,7 @@ mod source;
 mod suites;
 
 /// The source directories of the product crates.
-const PRODUCT: [&str; 25] = [
+const PRODUCT: [&str; 26] = [
     "src",
     "crates/api/src",
     "crates/backup/src",
@@ -39,6 +39,7 @@ const PRODUCT: [&str; 25] = [
     "crates/migration/src",
     "crates/ops/src",
     "crates/proxy/src",
+    "crates/role/src",
     "crates/server/src",
     "crates/snapshot/src",
     "crates/sys/src",

@@ -9,6 +9,7 @@ mod nested;
 mod peek;
 mod range;
 mod redacted;
+mod role;
 mod since;
 mod tokens;
 mod value_delta;
@@ -30,6 +31,7 @@ pub use nested::{NESTED_MAX, Nested};
 pub(crate) use peek::first_key;
 pub use peek::is_delta_txn;
 pub use redacted::Hidden;
+pub use role::MemberRole;
 pub use since::{
     DELTAS_SINCE, DOWNGRADES_SINCE, FIRST_PROTOCOL, GRANTS_SINCE, LEASE_GRANTS_SINCE, LIMITS_SINCE,
     OVERDRAFTS_SINCE, RAISES_SINCE, RANGE_COMPACTIONS_SINCE, STANDBYS_SINCE, since,
