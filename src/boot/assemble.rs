@@ -207,6 +207,7 @@ pub async fn assemble(
     let (mut api, service) =
         start_consensus(config, &stored, opened, &results, &secured, client_runtime).await?;
     let server = &api.server;
+    rusd_server::standby::switch::load(server);
     progress.set_server(server.clone());
 
     // (2) Nothing else starts meanwhile.

@@ -75,10 +75,11 @@ impl StartupProgress {
     /// Starts the clock.
     pub fn new(config: Arc<Config>, dialer: Dialer) -> Arc<Self> {
         let (opening, server, bootstrap_wait, applied, applying) = Default::default();
+        let probes = Arc::new(Startup::of_member(&config));
         Arc::new(Self {
             config,
             dialer,
-            probes: Arc::default(),
+            probes,
             opening,
             server,
             bootstrap_wait,
@@ -90,7 +91,7 @@ impl StartupProgress {
 
     /// Sets the server. Only the first call has an effect.
     pub fn set_server(&self, server: Arc<Server>) {
-        let _ = self.server.set(server);
+        self.probes.set_server(self.server.get_or_init(|| server));
     }
 
     /// Sets why an empty member doesn't bootstrap the cluster yet, unless the reason is a missing

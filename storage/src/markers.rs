@@ -46,6 +46,8 @@ pub const WAL_DIR: &str = "WAL_DIR";
 pub const BACKUP_HOLD: &str = "BACKUP_HOLD";
 /// When a standby was last current.
 pub const STANDBY: &str = "STANDBY";
+/// The voters before and after the last `rusd switch`.
+pub const SWITCH: &str = "SWITCH";
 /// When revisions were current.
 pub const REVISION_TIMES: &str = "REVISION_TIMES";
 /// Release 0.3.0 has raised the NOSPACE alarm for this disk.

@@ -82,6 +82,7 @@ pub mod method {
     pub const DESCRIBE_SITES: Method = retryable("/rusd.sites.Sites/Describe");
     pub const ADD_STANDBY: Method = non_retryable("/rusd.sites.Sites/AddStandby");
     pub const SET_ROLE: Method = non_retryable("/rusd.sites.Sites/SetRole");
+    pub const RECORD_SWITCH: Method = retryable("/rusd.sites.Sites/RecordSwitch");
     pub const LEAVE_VOTERS: Method = non_retryable("/rusd.sites.Sites/Leave");
     pub const BEGIN_CLUSTER: Method = non_retryable("/rusd.sites.Sites/Begin");
     pub const LIMITS_SET: Method = retryable("/rusd.limits.Limits/Set");

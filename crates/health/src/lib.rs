@@ -41,3 +41,5 @@ pub use reported::{
 
 /// On `/readyz` of a starting member, these words precede what it waits for.
 pub const STARTING: &str = "the member is starting: ";
+/// The page on which a member describes itself without a login, even while it starts.
+pub const SITES_PATH: &str = "/rusd/sites";

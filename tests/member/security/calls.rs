@@ -88,6 +88,7 @@ fn rusd_rows() -> Vec<Row> {
         ("rusd.sites.Sites/Describe", Users, Vec::new()),
         ("rusd.sites.Sites/AddStandby", Root, Vec::new()),
         ("rusd.sites.Sites/SetRole", Root, Vec::new()),
+        ("rusd.sites.Sites/RecordSwitch", Root, Vec::new()),
         ("rusd.sites.Sites/Leave", Root, Vec::new()),
         ("rusd.sites.Sites/Begin", Root, Vec::new()),
         ("rusd.limits.Limits/Set", Root, Vec::new()),

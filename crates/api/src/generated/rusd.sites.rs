@@ -34,6 +34,36 @@ pub struct DescribeResponse {
     /// Whether it has left its voters, and waits for the second step.
     #[prost(bool, tag = "11")]
     pub is_waiting: bool,
+    /// Release 0.5.0 leaves the following fields out.
+    #[prost(message, optional, tag = "12")]
+    pub log_end: ::core::option::Option<LogEnd>,
+    /// The voters by the newest membership in its log, which it may not have applied.
+    #[prost(uint64, repeated, packed = "false", tag = "13")]
+    pub voters: ::prost::alloc::vec::Vec<u64>,
+    #[prost(message, optional, tag = "14")]
+    pub last_switch: ::core::option::Option<Switch>,
+}
+/// The last entry of a log, committed or not. The index is counted as in etcd's Status.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct LogEnd {
+    #[prost(uint64, tag = "1")]
+    pub term: u64,
+    #[prost(uint64, tag = "2")]
+    pub index: u64,
+}
+/// The member list shows whether a switch is finished.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Switch {
+    #[prost(uint64, tag = "1")]
+    pub incarnation: u64,
+    /// Of two members' records, the one with the higher index is newer.
+    #[prost(uint64, tag = "2")]
+    pub index: u64,
+    /// The voters before and after.
+    #[prost(uint64, repeated, packed = "false", tag = "3")]
+    pub from: ::prost::alloc::vec::Vec<u64>,
+    #[prost(uint64, repeated, packed = "false", tag = "4")]
+    pub to: ::prost::alloc::vec::Vec<u64>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct SiteMember {
@@ -51,6 +81,12 @@ pub struct SiteMember {
     /// Whether it accepts the pings of the responding member.
     #[prost(bool, tag = "6")]
     pub responds: bool,
+    /// Release 0.5.0 leaves the following fields out.
+    #[prost(string, repeated, tag = "7")]
+    pub peer_urls: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Whether it is listed as a voter, but gets its vote only once it has caught up.
+    #[prost(bool, tag = "8")]
+    pub is_pending: bool,
 }
 /// What a standby had when it left its voters. It never changes within one incarnation.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -89,6 +125,16 @@ pub struct SetRoleRequest {
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct SetRoleResponse {}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RecordSwitchRequest {
+    /// As in Switch.
+    #[prost(uint64, repeated, tag = "1")]
+    pub from: ::prost::alloc::vec::Vec<u64>,
+    #[prost(uint64, repeated, tag = "2")]
+    pub to: ::prost::alloc::vec::Vec<u64>,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RecordSwitchResponse {}
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct LeaveRequest {
     /// As in Ballot.
@@ -280,6 +326,31 @@ pub mod sites_client {
             req.extensions_mut().insert(GrpcMethod::new("rusd.sites.Sites", "SetRole"));
             self.inner.unary(req, path, codec).await
         }
+        /// Has the responding member remember which voters a switch aims at. It changes no role.
+        pub async fn record_switch(
+            &mut self,
+            request: impl tonic::IntoRequest<super::RecordSwitchRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::RecordSwitchResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::Codec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/rusd.sites.Sites/RecordSwitch",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("rusd.sites.Sites", "RecordSwitch"));
+            self.inner.unary(req, path, codec).await
+        }
         /// The first step of a promotion: the responding standby stops following its voters, for good.
         pub async fn leave(
             &mut self,
@@ -354,6 +425,14 @@ pub mod sites_server {
             &self,
             request: tonic::Request<super::SetRoleRequest>,
         ) -> std::result::Result<tonic::Response<super::SetRoleResponse>, tonic::Status>;
+        /// Has the responding member remember which voters a switch aims at. It changes no role.
+        async fn record_switch(
+            &self,
+            request: tonic::Request<super::RecordSwitchRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::RecordSwitchResponse>,
+            tonic::Status,
+        >;
         /// The first step of a promotion: the responding standby stops following its voters, for good.
         async fn leave(
             &self,
@@ -555,6 +634,51 @@ pub mod sites_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = SetRoleSvc(inner);
+                        let codec = crate::Codec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/rusd.sites.Sites/RecordSwitch" => {
+                    #[allow(non_camel_case_types)]
+                    struct RecordSwitchSvc<T: Sites>(pub Arc<T>);
+                    impl<
+                        T: Sites,
+                    > tonic::server::UnaryService<super::RecordSwitchRequest>
+                    for RecordSwitchSvc<T> {
+                        type Response = super::RecordSwitchResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::RecordSwitchRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Sites>::record_switch(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = RecordSwitchSvc(inner);
                         let codec = crate::Codec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(

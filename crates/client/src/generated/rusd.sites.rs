@@ -34,6 +34,36 @@ pub struct DescribeResponse {
     /// Whether it has left its voters, and waits for the second step.
     #[prost(bool, tag = "11")]
     pub is_waiting: bool,
+    /// Release 0.5.0 leaves the following fields out.
+    #[prost(message, optional, tag = "12")]
+    pub log_end: ::core::option::Option<LogEnd>,
+    /// The voters by the newest membership in its log, which it may not have applied.
+    #[prost(uint64, repeated, packed = "false", tag = "13")]
+    pub voters: ::prost::alloc::vec::Vec<u64>,
+    #[prost(message, optional, tag = "14")]
+    pub last_switch: ::core::option::Option<Switch>,
+}
+/// The last entry of a log, committed or not. The index is counted as in etcd's Status.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct LogEnd {
+    #[prost(uint64, tag = "1")]
+    pub term: u64,
+    #[prost(uint64, tag = "2")]
+    pub index: u64,
+}
+/// The member list shows whether a switch is finished.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Switch {
+    #[prost(uint64, tag = "1")]
+    pub incarnation: u64,
+    /// Of two members' records, the one with the higher index is newer.
+    #[prost(uint64, tag = "2")]
+    pub index: u64,
+    /// The voters before and after.
+    #[prost(uint64, repeated, packed = "false", tag = "3")]
+    pub from: ::prost::alloc::vec::Vec<u64>,
+    #[prost(uint64, repeated, packed = "false", tag = "4")]
+    pub to: ::prost::alloc::vec::Vec<u64>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct SiteMember {
@@ -51,6 +81,12 @@ pub struct SiteMember {
     /// Whether it accepts the pings of the responding member.
     #[prost(bool, tag = "6")]
     pub responds: bool,
+    /// Release 0.5.0 leaves the following fields out.
+    #[prost(string, repeated, tag = "7")]
+    pub peer_urls: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Whether it is listed as a voter, but gets its vote only once it has caught up.
+    #[prost(bool, tag = "8")]
+    pub is_pending: bool,
 }
 /// What a standby had when it left its voters. It never changes within one incarnation.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -89,6 +125,16 @@ pub struct SetRoleRequest {
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct SetRoleResponse {}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RecordSwitchRequest {
+    /// As in Switch.
+    #[prost(uint64, repeated, tag = "1")]
+    pub from: ::prost::alloc::vec::Vec<u64>,
+    #[prost(uint64, repeated, tag = "2")]
+    pub to: ::prost::alloc::vec::Vec<u64>,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RecordSwitchResponse {}
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct LeaveRequest {
     /// As in Ballot.

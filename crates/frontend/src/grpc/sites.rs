@@ -3,7 +3,7 @@
 use super::{Api, unpack};
 use rusd_api::sites as pb;
 use rusd_server::access::Credentials;
-use rusd_server::standby::promotion;
+use rusd_server::standby::{promotion, switch};
 use rusd_storage::command::change_member::Change;
 use rusd_storage::command::{ChangeMember, proposal::Command};
 use tonic::{Request, Response, Status};
@@ -66,6 +66,17 @@ impl pb::sites_server::Sites for Api {
         let change = if is_standby { Change::Demote(id) } else { Change::Activate(id) };
         self.change_member(change, &credentials).await?;
         Ok(Response::new(pb::SetRoleResponse {}))
+    }
+
+    async fn record_switch(
+        &self,
+        request: Request<pb::RecordSwitchRequest>,
+    ) -> Result<Response<pb::RecordSwitchResponse>, Status> {
+        let (server, (credentials, request)) = (self.server.clone(), unpack(request));
+        self.may_change_standbys(&credentials).await?;
+        uninterrupted(async move { switch::record(&server, request.from, request.to).await })
+            .await?;
+        Ok(Response::new(pb::RecordSwitchResponse {}))
     }
 
     async fn leave(

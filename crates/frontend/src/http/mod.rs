@@ -12,6 +12,7 @@ mod paths;
 mod pings;
 pub mod profiles;
 pub mod serve;
+mod sites;
 pub mod startup;
 mod ui;
 mod ui_queries;
@@ -53,7 +54,8 @@ pub fn client_router(api: Api, middleware: &Middleware) -> Router {
     let audit = api.access.audit().cloned();
     let routes = metrics_router(api.clone())
         .merge(version_router(server.clone()))
-        .merge(vars::router(server.clone()));
+        .merge(vars::router(server.clone()))
+        .merge(sites::router(server.clone()));
     let routes = routes.merge(revisions_router(server.clone())).merge(ui::router(api));
     let has_ui = server.config.ui.access != UiAccess::Off;
     let routes = routes.fallback(move |request: Request| not_found_with_hint(request, has_ui));

@@ -13,17 +13,19 @@
 
 use super::conn_limit::{self, ConnKind};
 use super::conn_monitor::HEADER_TIMEOUT;
-use super::plain_text;
 use super::serve::log_rejected;
+use super::{plain_text, sites};
 use axum::Router;
 use axum::extract::Request;
 use axum::http::{Method, StatusCode};
 use axum::middleware::Next;
 use parking_lot::Mutex;
+use rusd_config::Config;
+use rusd_server::Server;
 use rusd_transport::tls::Alpn;
 use rusd_transport::{AcceptedConnection, Listener, Stream};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::sync::{mpsc, watch};
@@ -40,6 +42,10 @@ pub struct Startup {
     reason: Mutex<Option<String>>,
     is_asked: AtomicBool,
     rollout: watch::Sender<Rollout>,
+    /// What `/rusd/sites` describes.
+    config: Weak<Config>,
+    server: Mutex<Weak<Server>>,
+    was_empty: bool,
     /// Cancelled when the member serves clients.
     pub finished: CancellationToken,
 }
@@ -57,9 +63,21 @@ pub enum Rollout {
 }
 
 impl Startup {
+    /// For a member that also describes itself. It looks at the data directory.
+    pub fn of_member(config: &Arc<Config>) -> Self {
+        let has = |name| config.data_dir.join(name).try_exists().unwrap_or(true);
+        let was_empty = !has("member") && !has("member.new");
+        Self { config: Arc::downgrade(config), was_empty, ..Self::default() }
+    }
+
     /// Sets what readiness probes report during a rolling migration.
     pub fn set_rollout(&self, rollout: Rollout) {
         self.rollout.send_replace(rollout);
+    }
+
+    /// Sets the server, once the store is open.
+    pub fn set_server(&self, server: &Arc<Server>) {
+        *self.server.lock() = Arc::downgrade(server);
     }
 
     /// Sets what `/readyz` reports.
@@ -81,12 +99,17 @@ impl Startup {
     }
 
     /// The status and body for a GET of `target`; `None` if the request must wait.
-    fn response(&self, target: &str) -> Option<(StatusCode, String)> {
+    fn response(&self, target: &str) -> Option<(StatusCode, Vec<u8>)> {
         let (path, query) = target.split_once('?').unwrap_or((target, ""));
         let has = |wanted: &str| query.split('&').any(|pair| pair.starts_with(wanted));
         let rollout = *self.rollout.borrow();
         let may_continue = rollout == Rollout::MayContinue;
-        Some(match path {
+        if let Some(config) = self.config.upgrade().filter(|_| path == rusd_health::SITES_PATH) {
+            let server = self.server.lock().upgrade();
+            let page = sites::while_starting(&config, server.as_deref(), self.was_empty);
+            return Some((StatusCode::OK, page));
+        }
+        let (status, text): (_, String) = match path {
             "/livez" | "/livez/serializable_read" if has("verbose") => {
                 (StatusCode::OK, "[+]serializable_read ok\nok\n".into())
             }
@@ -102,7 +125,8 @@ impl Startup {
             }
             _ if rollout != Rollout::None => (StatusCode::SERVICE_UNAVAILABLE, self.readyz()),
             _ => return None,
-        })
+        };
+        Some((status, text.into_bytes()))
     }
 }
 
@@ -164,14 +188,14 @@ async fn serve_one(
             () = tokio::time::sleep(HEADER_TIMEOUT), if is_silent || room == 0 => return None,
         };
         if let Some((status, body)) = target_of(&received).and_then(|it| startup.response(it)) {
-            let response = format!(
+            let head = format!(
                 "HTTP/1.1 {status}\r\nContent-Type: text/plain; charset=utf-8\r\n\
                  X-Content-Type-Options: nosniff\r\nContent-Length: {}\r\n\
-                 Connection: close\r\n\r\n{body}",
+                 Connection: close\r\n\r\n",
                 body.len()
             );
-            let sending =
-                async { stream.write_all(response.as_bytes()).await.and(stream.shutdown().await) };
+            let response = [head.into_bytes(), body].concat();
+            let sending = async { stream.write_all(&response).await.and(stream.shutdown().await) };
             let _ = tokio::time::timeout(HEADER_TIMEOUT, sending).await;
             return None;
         }

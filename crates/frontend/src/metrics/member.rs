@@ -61,6 +61,9 @@ pub(super) fn read(page: &mut Page, server: &Server) {
         "The total number of consensus proposals applied.",
         status.applied as f64,
     );
+    let end = rusd_server::standby::stored_log_end(server);
+    page.gauge("rusd_log_last_term", "The term of the last entry in the log.", end.term as f64);
+    page.gauge("rusd_log_last_index", "The index of the last entry in the log.", end.index as f64);
     // As in etcd, a negative value means no quota.
     let quota = server.config.quota_bytes.map_or(-1.0, |bytes| bytes as f64);
     page.gauge(

@@ -71,8 +71,7 @@ pub async fn measure(server: &Server) {
     let path = server.engine.directory().join(markers::STANDBY);
     let samples = &server.standby.samples;
     // The commit index is stored late. But a promotion keeps the whole log, so that counts.
-    let (bounds, floor) = server.engine.log_bounds();
-    let end = bounds.map(|(_, last)| last).max(floor).map_or(0, |last| last.index + 1);
+    let end = super::stored_log_end(server).index;
     samples.lock().reached = load(&path).filter(|sample| sample.index <= end);
     let mut members = server.state.members_changed();
     let mut saved_at: Option<Instant> = None;

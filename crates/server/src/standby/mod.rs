@@ -4,9 +4,14 @@
 //! |---|---|
 //! | `lag.rs` | measures how old its data is |
 //! | `promotion.rs` | makes it part of a new cluster, when the voters are lost |
+//! | `switch.rs` | remembers the last switch of the sites |
 
 pub mod lag;
 pub mod promotion;
+pub mod switch;
+
+use crate::Server;
+use rusd_api::sites::{LogEnd, Switch};
 
 /// What a member keeps about standbys.
 #[derive(Default)]
@@ -14,6 +19,14 @@ pub struct Standby {
     /// How often a standby had the hash of this member as its leader.
     pub hash_matches: rusd_storage::measure::Counter,
     samples: parking_lot::Mutex<lag::Samples>,
-    /// Held during each step of a promotion.
+    switch: parking_lot::Mutex<Option<Switch>>,
+    /// Held during each step of a promotion, and while a switch is recorded.
     promoting: tokio::sync::Mutex<()>,
+}
+
+/// Where this member's log ends. A forced start and a promotion keep all of it.
+pub fn stored_log_end(server: &Server) -> LogEnd {
+    let (bounds, floor) = server.engine.log_bounds();
+    let last = bounds.map(|(_, last)| last).max(floor);
+    last.map_or_else(LogEnd::default, |last| LogEnd { term: last.term, index: last.index + 1 })
 }

@@ -3,7 +3,7 @@
 //! Neither step restarts the member. It sends its own openraft the appends of a leader that does
 //! not exist, so its entries are stored and applied like any others.
 
-use super::lag;
+use super::{lag, stored_log_end, switch};
 use crate::{Error, Server};
 use futures::future::join_all;
 use prost::Message;
@@ -12,7 +12,7 @@ use rusd_identity::departure::Departure;
 use rusd_network::membership::{PromotionRefusal, Verdict, first_voter, is_voter, may_promote};
 use rusd_storage::command::change_member::Change;
 use rusd_storage::command::proposal::Command;
-use rusd_storage::command::{self, MemberRecord, Proposal};
+use rusd_storage::command::{self, MemberRecord, MemberRole, Proposal};
 use rusd_storage::raft::run_blocking;
 use rusd_storage::raft::types::{self, Membership, Node, Payload, Vote};
 use rusd_storage::types::LogPosition;
@@ -34,6 +34,8 @@ pub fn describe(server: &Server) -> DescribeResponse {
         is_standby: record.is_standby,
         responds: server.members.presence().seen(record.id).is_some(),
         is_voter: is_voter(&record),
+        is_pending: record.role() == MemberRole::PendingVoter,
+        peer_urls: record.peer_urls,
         name: record.name,
         client_urls: record.client_urls,
     };
@@ -49,6 +51,9 @@ pub fn describe(server: &Server) -> DescribeResponse {
         former_incarnations: server.roster.departure().formers,
         ballot: ballot(server),
         is_waiting: is_waiting(server),
+        log_end: Some(stored_log_end(server)),
+        voters: server.consensus.voters(),
+        last_switch: switch::last(server),
     }
 }
 

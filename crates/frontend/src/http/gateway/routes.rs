@@ -105,6 +105,7 @@ const PATHS: &[(&str, &[(&str, &str)])] = &[
             ("Describe", "rusd/sites/describe"),
             ("AddStandby", "rusd/sites/add-standby"),
             ("SetRole", "rusd/sites/set-role"),
+            ("RecordSwitch", "rusd/sites/record-switch"),
             ("Leave", "rusd/sites/leave"),
             ("Begin", "rusd/sites/begin"),
         ],
