@@ -2,14 +2,19 @@
 //! certificates for that. `standby.rs` does the work of `--standby`.
 
 use super::backup::fail;
+use super::standby::{Rejoined, rejoin};
 use super::{EXIT_FAILURE, print};
 use clap::{Arg, ArgAction, ArgMatches, Command, value_parser};
+use rusd_gocompat::escape_unprintable;
 use rusd_identity::repair_record::RepairRecord;
 use std::error::Error;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
-const CONNECTION_FLAGS: [&str; 5] = ["endpoints", "cacert", "cert", "key", "user"];
+/// `rusd status` repeats its own connection flags in the `rusd rejoin` that it suggests.
+fn connection_flags() -> impl Iterator<Item = &'static str> {
+    std::iter::once("endpoints").chain(rusd_ops::status::CONNECTION_FLAGS)
+}
 
 pub fn command() -> Command {
     Command::new("rejoin")
@@ -40,7 +45,7 @@ pub fn command() -> Command {
                 .conflicts_with("cancel")
                 .help("After `rusd promote`: move the data aside, and add it as a standby."),
         )
-        .args(CONNECTION_FLAGS.map(|name| {
+        .args(connection_flags().map(|name| {
             Arg::new(name)
                 .long(name)
                 .value_name("TEXT")
@@ -64,15 +69,18 @@ pub fn run(matches: &ArgMatches) -> ExitCode {
 
 fn as_standby(matches: &ArgMatches, data_dir: &Path) -> ExitCode {
     let mut cluster = rusd_ops::admin::Admin::from_environment();
-    for name in CONNECTION_FLAGS {
+    for name in connection_flags() {
         if let Some(value) = matches.get_one::<String>(name) {
-            cluster = cluster.with(&format!("ETCDCTL_{}", name.to_uppercase()), value);
+            cluster = cluster.with(&rusd_ctl::settings::variable(name), value);
         }
     }
-    match super::standby::rejoin(&cluster, data_dir) {
-        Ok(aside) => {
-            let kept = aside.map(|path| format!("The old data is in {}.\n", path.display()));
-            print(&(kept.unwrap_or_default() + "Start the member as usual. It is a standby now.\n"))
+    match cluster.with_password().map_err(Into::into).and_then(|it| rejoin(&it, data_dir)) {
+        Ok(rejoined) => {
+            let done = rejoined.map(|Rejoined { aside, voters }| {
+                let voters = escape_unprintable(&voters.join(", "));
+                format!("The voters remain {voters}.\nThe old data is in {}.\n", aside.display())
+            });
+            print(&(done.unwrap_or_default() + "Start the member as usual. It is a standby now.\n"))
         }
         Err(error) => fail(EXIT_FAILURE, &error.to_string()),
     }

@@ -51,9 +51,17 @@ fn give_to_owner(path: &Path) -> io::Result<()> {
     fs::read_dir(path)?.try_for_each(|entry| give_to_owner(&entry?.path()))
 }
 
-/// `rusd rejoin --standby`. Returns where the old data is, or `None` if an earlier run has moved
-/// it. That move is the last step, so an interrupted run is simply repeated.
-pub fn rejoin(cluster: &Admin, data_dir: &Path) -> Result<Option<PathBuf>, Box<dyn Error>> {
+/// What `rusd rejoin --standby` has done.
+pub struct Rejoined {
+    /// Where the old data is.
+    pub aside: PathBuf,
+    /// The cluster's voters, which it does not change.
+    pub voters: Vec<String>,
+}
+
+/// `rusd rejoin --standby`. Returns `None` if an earlier run has moved the old data. That move is
+/// the last step, so an interrupted run is simply repeated.
+pub fn rejoin(cluster: &Admin, data_dir: &Path) -> Result<Option<Rejoined>, Box<dyn Error>> {
     let member = data_dir.join("member");
     if !member.exists() && rusd_identity::exists(&data_dir.join(SUCCESSOR_DIR)) {
         return Ok(None);
@@ -63,24 +71,29 @@ pub fn rejoin(cluster: &Admin, data_dir: &Path) -> Result<Option<PathBuf>, Box<d
     let _alone = lock(&member)?;
     let known = RepairRecord::load(&member).members.unwrap_or(old.founders);
     let own = known.iter().find(|it| it.id == old.member_id).ok_or("its peer URLs are unknown")?;
-    let listing = cluster.listing()?;
-    if listing.cluster_id != Some(old.cluster_id) {
-        return Err("the endpoints belong to another cluster".into());
-    }
-    if listing.standbys.contains(&old.member_id) {
-        cluster.member_remove(old.member_id)?;
-    } else if listing.members.iter().any(|it| it.id == old.member_id) {
+    let aside = data_dir.join(format!("former-{:x}", old.member_id));
+    if aside.join("member").exists() {
         return Err(
-            "that cluster still lists this member; --endpoints must name the promoted site".into(),
+            format!("{} has this member's data already; move it away", aside.display()).into()
         );
     }
-    cluster.add_standby(&format!("{:x}", old.member_id), &own.peer_urls.join(","))?;
-    prepare_successor(cluster, data_dir, &own.peer_urls)?;
-    let aside = data_dir.join(format!("former-{:x}", old.member_id));
-    fs::create_dir_all(&aside)?;
-    keep_owner(&aside);
-    sync_directory(data_dir)?;
-    fs::rename(&member, aside.join("member"))?;
-    sync_directory(&aside).and_then(|()| sync_directory(data_dir))?;
-    Ok(Some(aside))
+    // The cluster must not change unless the steps here can follow.
+    if !aside.exists() {
+        let tried = fs::create_dir(&aside).and_then(|()| fs::remove_dir(&aside));
+        tried.map_err(|error| format!("cannot create {}: {error}", aside.display()))?;
+    }
+    let name = if own.name.is_empty() { format!("{:x}", old.member_id) } else { own.name.clone() };
+    let (cluster, voters) =
+        cluster.rejoin((old.cluster_id, old.member_id), &name, &own.peer_urls)?;
+    let replace_data = || {
+        prepare_successor(&cluster, data_dir, &own.peer_urls)?;
+        fs::create_dir_all(&aside)?;
+        keep_owner(&aside);
+        sync_directory(data_dir)?;
+        fs::rename(&member, aside.join("member"))?;
+        Ok::<_, Box<dyn Error>>(sync_directory(&aside).and_then(|()| sync_directory(data_dir))?)
+    };
+    replace_data()
+        .map_err(|why| format!("it was added, but {why}. Repeat the command to continue"))?;
+    Ok(Some(Rejoined { aside, voters }))
 }

@@ -34,6 +34,7 @@ mod replaced;
 mod restored;
 mod resumed;
 mod rust_client;
+mod site_commands;
 mod standbys;
 mod top;
 mod undo;

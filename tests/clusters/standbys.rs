@@ -15,7 +15,7 @@ use std::process::Command;
 
 const LAG: &str = "rusd_standby_lag_seconds";
 
-fn try_at(url: &str, line: &str) -> RunOutput {
+pub fn try_at(url: &str, line: &str) -> RunOutput {
     let mut command = Command::new(rusd());
     command.args(line.split(' ')).arg(format!("--endpoints={url}"));
     run(command, TEST_TIMEOUT)
@@ -23,7 +23,7 @@ fn try_at(url: &str, line: &str) -> RunOutput {
 
 /// Runs a command of rusd on one member, and checks its exit code and a part of its output.
 #[track_caller]
-fn expect(cluster: &Cluster, member: usize, line: &str, code: i32, part: &str) {
+pub fn expect(cluster: &Cluster, member: usize, line: &str, code: i32, part: &str) {
     let done = try_at(&cluster.members[member].client_url(), line);
     assert!(
         done.code == Some(code) && format!("{}{}", done.stdout, done.stderr).contains(part),
@@ -32,7 +32,7 @@ fn expect(cluster: &Cluster, member: usize, line: &str, code: i32, part: &str) {
 }
 
 /// One voter, and standbys that have its key `k`.
-async fn sites(standbys: usize, of_voter: &[&str], of_standbys: &[&str]) -> Cluster {
+pub async fn sites(standbys: usize, of_voter: &[&str], of_standbys: &[&str]) -> Cluster {
     let mut cluster = Cluster::running(1, &[&QUICK, of_voter].concat()).await;
     for member in 1..=standbys {
         newcomer(&mut cluster, &[&QUICK, of_standbys].concat());
@@ -46,14 +46,14 @@ async fn sites(standbys: usize, of_voter: &[&str], of_standbys: &[&str]) -> Clus
     cluster
 }
 
-async fn replicate(cluster: &Cluster, value: &str, to: impl IntoIterator<Item = usize>) {
+pub async fn replicate(cluster: &Cluster, value: &str, to: impl IntoIterator<Item = usize>) {
     retry("a put", || async { cluster.client(0).put("k", value).await }).await;
     for member in to {
         assert_eq!(read(cluster, member).await, value.as_bytes());
     }
 }
 
-async fn read(cluster: &Cluster, member: usize) -> Vec<u8> {
+pub async fn read(cluster: &Cluster, member: usize) -> Vec<u8> {
     eventually("a read", || async { cluster.client(member).get("k").await.ok()? }).await
 }
 
@@ -92,7 +92,7 @@ async fn an_older_member_prevents_a_standby() {
     cluster.members[1].environment.push(("RUSD_TEST_PROTOCOL".into(), "1-6".into()));
     cluster.start_all();
     cluster.wait_all().await;
-    for line in ["add x --standby --peer-urls=http://127.0.0.1:1", "switch m0"] {
+    for line in ["add x --standby --peer-urls=http://127.0.0.1:1", "switch m0 --yes"] {
         expect(&cluster, 0, line, 1, "upgrade all members first");
     }
 }
@@ -187,8 +187,8 @@ async fn two_operators_make_one_cluster_from_the_newest_standby() {
         retry("a put", || async { cluster.client(1).put("k", "new").await }).await > 1_000_000_003
     );
     assert_eq!(read(&cluster, 2).await, b"new");
-    expect(&cluster, 2, "switch m2", 0, "m1 is now a standby");
-    expect(&cluster, 2, "promote", 1, "not confirmed");
+    expect(&cluster, 2, "switch m2 --yes", 0, "m1 is now a standby");
+    expect(&cluster, 2, "promote --yes", 0, "Voters afterwards: m2.");
     cluster.start(3);
     assert!(cluster.members[3].process().wait().await.success(), "it was removed");
 }
@@ -246,7 +246,7 @@ async fn a_pod_joins_as_a_standby_and_the_other_sites_job_keeps_it() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_promotion_names_a_surviving_voter_and_a_standby_that_one_has_missed() {
     let mut cluster = sites(2, &[], &[]).await;
-    expect(&cluster, 0, "switch m0 m1", 0, "m1 is now a voter");
+    expect(&cluster, 0, "switch m0 m1 --yes", 0, "m1 is now a voter");
     replicate(&cluster, "two voters", [2]).await;
     cluster.terminate(2).await;
     newcomer(&mut cluster, &QUICK);

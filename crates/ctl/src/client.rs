@@ -37,7 +37,10 @@ pub async fn quiet_client(settings: &Settings) -> Outcome<Client> {
         Err(failure) if failure.is_timeout => {
             fail(NO_CONNECTION, unreachable("log in", settings, &failure))
         }
-        Err(failure) => fail(NO_CONNECTION, failure),
+        Err(failure) => {
+            let endpoints = settings.endpoints.join(", ");
+            fail(NO_CONNECTION, format!("cannot log in at {endpoints}: {failure}"))
+        }
     }
 }
 

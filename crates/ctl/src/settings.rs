@@ -47,8 +47,9 @@ pub struct TlsSettings {
 }
 
 impl Invocation {
-    /// Merges the environment into the global flags and parses them. Setting both a flag and its
-    /// variable is an error.
+    /// Merges the environment into the global flags and parses them. For etcdctl, setting both a
+    /// flag and its variable is an error. For rusd's own commands the flag wins, so that
+    /// `--endpoints` can choose one site in a shell whose variable lists both.
     pub async fn settings(&mut self) -> Outcome<Settings> {
         self.read_environment()?;
         if self.flags.bool("debug") {
@@ -121,6 +122,7 @@ impl Invocation {
                 continue;
             }
             match names.iter().find(|(variable, ..)| *variable == name) {
+                Some((_, _, true)) if self.is_own() => {}
                 Some((_, _, true)) => {
                     let message = "conflicting environment variable is shadowed by corresponding \
                          command-line flag (either unset environment variable or disable flag))";

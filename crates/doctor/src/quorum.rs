@@ -14,6 +14,8 @@ pub fn check(target: &Target, probes: &[PeerProbe], members: &[RemoteMember]) ->
         return Vec::new();
     };
     let voters: Vec<(u64, &Vec<String>)> = match members {
+        // A joiner's first list has no roles, so it would count the standbys.
+        [] if stored.joins => return Vec::new(),
         [] => stored.founders.iter().map(|founder| (founder.id, &founder.peer_urls)).collect(),
         _ => members
             .iter()
@@ -39,8 +41,8 @@ pub fn check(target: &Target, probes: &[PeerProbe], members: &[RemoteMember]) ->
     }
     vec![Finding::error(
         format!("quorum lost: {up} of {all} voters reachable, {needed} needed"),
-        "start the members that are down; if they are permanently lost, see \
-         docs/disaster-recovery.md",
+        "start the members that are down; if they are permanently lost, `rusd status` compares \
+         the copies that are left",
     )]
 }
 

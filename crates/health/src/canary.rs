@@ -52,7 +52,7 @@ pub struct Usage {
 
 impl Canary {
     /// Reads a member's metrics; `None` if it is no canary.
-    pub(crate) fn read(page: &HttpResponse) -> Option<Self> {
+    pub fn read(page: &HttpResponse) -> Option<Self> {
         let metric = |name: &str| page.metric(&format!("rusd_canary_{name}"));
         let stop = |cause: &str| {
             let revision = metric(&format!("stopped_revision{{cause=\"{cause}\"}}"))? as i64;

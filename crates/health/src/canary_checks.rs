@@ -12,7 +12,8 @@ pub fn findings(context: &CheckContext<'_>) -> Vec<Finding> {
             text,
             next: vec![next],
         };
-        if member.canary.as_ref().map_or(member.is_voter, |canary| canary.is_promoted) {
+        let is_listed_as_voter = member.member_role().is_listed_as_voter();
+        if member.canary.as_ref().map_or(is_listed_as_voter, |canary| canary.is_promoted) {
             let text = format!(
                 "Canary {name} was promoted to a voter. It never leads, so the cluster may not \
                  survive the failure of an etcd member. Remove it, and keep it running until then."

@@ -7,12 +7,17 @@
 //! | `findings.rs` | the order of the checks, and the cluster-wide ones |
 //! | `member_checks.rs` | per-member checks: space, alarms |
 //! | `peer_checks.rs` | what the members know of each other |
+//! | `site_checks.rs` | promotions, switches and other incarnations |
+//! | `recovery.rs` | the copy from which a cluster without a quorum continues |
 //! | `certificate_checks.rs`, `continuous_checks.rs` | certificates; the continuous backup |
 //! | `canary_checks.rs` | canaries in an etcd cluster |
 
+use super::cluster::Quorum;
 use super::member::{Member, Role};
+use super::recovery::Copies;
 use super::report::{CheckContext, Finding, Step, names};
-use super::{member_checks, peer_checks};
+use super::{member_checks, peer_checks, site_checks};
+use rusd_role::MemberRole;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Smaller clock skew is harmless.
@@ -23,8 +28,11 @@ impl CheckContext<'_> {
     pub fn findings(&self) -> Vec<Finding> {
         [
             self.foreign(),
-            member_checks::history_conflict(self),
+            site_checks::history_conflict(self),
             self.quorum_loss(),
+            site_checks::unfinished_promotion(self),
+            site_checks::rejoins(self),
+            site_checks::unfinished_switch(self),
             member_checks::stalls(self),
             member_checks::overloads(self),
             self.down(),
@@ -53,44 +61,45 @@ impl CheckContext<'_> {
         .concat()
     }
 
-    /// Returns the number of voters, the number of running voters, and the quorum size.
-    fn quorum(&self) -> (usize, usize, usize) {
-        let voters = || self.cluster.members.iter().filter(|member| member.is_voter);
-        (
-            voters().count(),
-            voters().filter(|member| member.is_running()).count(),
-            voters().count() / 2 + 1,
-        )
-    }
-
     fn foreign(&self) -> Vec<Finding> {
         let foreign = &self.cluster.foreign;
         if foreign.is_empty() {
             return Vec::new();
         }
-        let each: Vec<String> =
-            foreign.iter().map(|one| format!("{} {}", one.endpoint, one.why)).collect();
-        let text = format!(
-            "The endpoints belong to different clusters, which share no data: {}. A member \
-             ignores --initial-cluster after its first start. To join one to this cluster, add it, \
-             move its data dir aside and restart it.",
-            each.join("; ")
+        let at = |revision: Option<i64>| revision.map(|it| format!(", at revision {it}"));
+        let each = foreign.iter().map(|one| {
+            format!("{} {}{}", one.endpoint, one.why, at(one.revision).unwrap_or_default())
+        });
+        let own = self.reachable().filter_map(|member| member.revision).max();
+        let mut text = format!(
+            "The endpoints belong to different clusters, which share no data: {}. The table shows \
+             one cluster{}.",
+            Vec::from_iter(each).join("; "),
+            at(own).unwrap_or_default()
         );
+        if self.cluster.outsiders.is_empty() {
+            text += " A member ignores --initial-cluster after its first start. If you do not need \
+                     its data, join it to this cluster: add it, move its data dir aside and \
+                     restart it.";
+        }
         let members = foreign.iter().map(|one| one.endpoint.clone()).collect();
         let next = vec![self.connection.ctl("endpoint status -w table")];
         vec![Finding { name: "clusters_differ", members, text, next }]
     }
 
-    fn quorum_loss(&self) -> Vec<Finding> {
-        let (voters, up, needed) = self.quorum();
+    /// Says why the cluster has no quorum, and what to do. There is at most one finding.
+    pub fn quorum_loss(&self) -> Vec<Finding> {
+        let Quorum { voters, running: up, needed } = self.cluster.quorum();
         let lost: Vec<&Member> =
             self.cluster.members.iter().filter(|member| !member.is_running()).collect();
         let finding = |name, text, of: &[&Member]| {
             let next = of.iter().map(|member| self.log_of(member)).collect();
             vec![Finding { name, members: names(of), text, next }]
         };
-        // Their own findings say what they wait for. Without a member list, nothing more is known.
-        if self.reachable().next().is_none() && lost.len() < self.cluster.members.len() {
+        // Starting members have findings of their own, which say what they wait for.
+        let are_starting =
+            self.reachable().next().is_none() && lost.len() < self.cluster.members.len();
+        if are_starting && (!self.cluster.is_listed || up >= needed) {
             return Vec::new();
         }
         if !self.cluster.is_listed && up == 0 && lost.is_empty() {
@@ -115,28 +124,7 @@ impl CheckContext<'_> {
             {
                 vec![stall]
             }
-            () if up == 0 && self.reachable().any(|member| member.is_standby) => {
-                let text =
-                    "Quorum lost: only standbys are reachable. If the voters' site is lost for \
-                            good, make the standbys a cluster of their own."
-                        .into();
-                let next = vec![self.connection.rusd("promote")];
-                vec![Finding { name: "no_majority", members: names(&lost), text, next }]
-            }
-            () if up < needed => {
-                let text = format!(
-                    "Quorum lost: {up} of {voters} voters reachable, {needed} needed. Writes \
-                     are unavailable until {} back. Only if they are permanently lost, start one \
-                     survivor with --force-new-cluster, once.",
-                    if needed - up == 1 {
-                        "one more is".to_owned()
-                    } else {
-                        format!("{} more are", needed - up)
-                    }
-                );
-                // Each unreachable member gets its own finding with the next step.
-                vec![Finding { name: "no_majority", members: names(&lost), text, next: Vec::new() }]
-            }
+            () if up < needed => vec![self.no_majority(&lost)],
             () if self.reachable().any(|member| member.has_leader) => {
                 let text = "Linearizable read timed out, although there is a leader. Check \
                      for slow disks or a slow peer network."
@@ -152,6 +140,31 @@ impl CheckContext<'_> {
                 finding("no_leader", text, &all)
             }
         }
+    }
+
+    fn no_majority(&self, lost: &[&Member]) -> Finding {
+        let Quorum { voters, running: up, needed } = self.cluster.quorum();
+        let more = match needed - up {
+            1 => "one more is".to_owned(),
+            missing => format!("{missing} more are"),
+        };
+        let rivals = self.cluster.rivals();
+        let (advice, next) = if rivals.is_empty() {
+            let advice = Copies::of(self.cluster).advice(self.connection);
+            (advice.text, advice.next)
+        } else {
+            let text = format!(
+                "Another incarnation of this cluster runs on {}, and may have newer writes. Look \
+                 at that one before you recover this one.",
+                names(&rivals).join(", ")
+            );
+            (text, vec![self.connection.rusd_at(&rivals, "status")])
+        };
+        let text = format!(
+            "Quorum lost: {up} of {voters} voters reachable, {needed} needed. Writes are \
+             unavailable until {more} back. {advice}"
+        );
+        Finding { name: "no_majority", members: names(lost), text, next }
     }
 
     /// No endpoint responds: either no member is running there, or the flags are wrong.
@@ -187,7 +200,7 @@ impl CheckContext<'_> {
     }
 
     fn down(&self) -> Vec<Finding> {
-        let (voters, up, needed) = self.quorum();
+        let Quorum { voters, running: up, needed } = self.cluster.quorum();
         if !self.cluster.is_listed && up == 0 {
             return Vec::new();
         }
@@ -202,7 +215,7 @@ impl CheckContext<'_> {
                 .map(|endpoint| format!(" at {endpoint}"))
                 .unwrap_or_default();
             let why = member.error.as_deref().unwrap_or_default();
-            let risk = if is_at_risk && member.is_voter {
+            let risk = if is_at_risk && self.cluster.votes(member) {
                 " One more voter failure loses quorum."
             } else {
                 ""
@@ -274,7 +287,8 @@ impl CheckContext<'_> {
     }
 
     fn lagging(&self) -> Vec<Finding> {
-        let lagging = self.reachable().filter(|member| !member.is_standby).filter_map(|member| {
+        let awaited = self.reachable().filter(|member| member.member_role().may_be_awaited());
+        let lagging = awaited.filter_map(|member| {
             Some((member, member.behind_entries.filter(|behind| *behind > 0)?))
         });
         let finding = |(member, behind): (&Member, u64)| Finding {
@@ -370,7 +384,7 @@ impl CheckContext<'_> {
 
     fn learners(&self) -> Vec<Finding> {
         let ready = self.regular().filter(|member| {
-            member.role == Role::Learner && !member.is_standby && member.behind_entries == Some(0)
+            member.member_role() == MemberRole::Learner && member.behind_entries == Some(0)
         });
         let finding = |member: &Member| Finding {
             name: "learner_ready",
@@ -382,9 +396,12 @@ impl CheckContext<'_> {
     }
 
     fn voters(&self) -> Vec<Finding> {
-        let (voters, ..) = self.quorum();
-        let has_canary = self.reachable().any(|member| member.is_voter && member.is_canary);
-        if voters % 2 == 1 || voters == 0 || has_canary || !self.cluster.is_listed {
+        let listed = self.cluster.listed_voters();
+        let has_canary = listed.iter().any(|member| member.is_reachable() && member.is_canary);
+        let is_changing =
+            self.cluster.unfinished_switch().is_some() || !self.cluster.awaiting_votes().is_empty();
+        let voters = listed.len();
+        if voters % 2 == 1 || voters == 0 || has_canary || is_changing || !self.cluster.is_listed {
             return Vec::new();
         }
         let tolerance = match voters {
@@ -395,7 +412,11 @@ impl CheckContext<'_> {
                 voters - 1
             ),
         };
-        let text = format!("{tolerance} Add or remove a member.");
+        let mut text = format!("{tolerance} Add or remove a member.");
+        // Members of release 0.5.0 keep no record of a switch.
+        if self.cluster.members.iter().any(|it| it.member_role() == MemberRole::Standby) {
+            text += " If `rusd switch` was interrupted, repeat it instead.";
+        }
         // `rusd add` is for clusters of rusd.
         let next = if self.reachable().any(|member| member.is_canary) {
             vec![self.ctl("member list")]

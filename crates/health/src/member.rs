@@ -3,13 +3,16 @@
 use super::canary::Canary;
 use super::continuous::ContinuousBackup;
 use super::page::HttpResponse;
+use super::view::{LogEnd, View};
 use chrono::{DateTime, Utc};
+use rusd_role::MemberRole;
+use serde::ser::SerializeMap;
 use serde::{Serialize, Serializer};
 
 /// Matches the threshold at which a rusd member starts to warn in its log.
 pub const CERTIFICATE_WARN_SECS: i64 = 30 * 24 * 60 * 60;
 
-/// A member's role in the cluster.
+/// What a member is found to be doing. [`MemberRole`] is what the member list assigns to it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Role {
@@ -20,6 +23,8 @@ pub enum Role {
     Unstarted,
     /// It runs, but serves no clients yet, or none from here.
     Unready,
+    /// It runs, but in another incarnation, or has left its voters to begin one.
+    Left,
     /// Unreachable.
     #[default]
     Down,
@@ -33,8 +38,29 @@ impl Role {
             Self::Learner => "learner",
             Self::Unstarted => "unstarted",
             Self::Unready => "unready",
+            Self::Left => "left",
             Self::Down => "down",
         }
+    }
+}
+
+/// A [`MemberRole`] in a member's status. An endpoint that no list describes counts as a voter.
+#[derive(Clone, Copy, Debug)]
+pub struct ListedRole(pub MemberRole);
+
+impl Default for ListedRole {
+    fn default() -> Self {
+        Self(MemberRole::Voter)
+    }
+}
+
+impl Serialize for ListedRole {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        let mut fields = serializer.serialize_map(Some(3))?;
+        fields.serialize_entry("member_role", self.0.name())?;
+        fields.serialize_entry("is_voter", &self.0.is_listed_as_voter())?;
+        fields.serialize_entry("is_standby", &(self.0 == MemberRole::Standby))?;
+        fields.end()
     }
 }
 
@@ -45,14 +71,20 @@ pub struct Member {
     /// In hex, as commands accept it.
     pub id: String,
     pub role: Role,
-    pub is_voter: bool,
-    pub is_standby: bool,
+    #[serde(flatten)]
+    pub listed: ListedRole,
     /// A standby has every write that is older than this.
     pub standby_lag_secs: Option<f64>,
     pub peer_urls: Vec<String>,
     pub client_urls: Vec<String>,
     /// The URL that was probed.
     pub endpoint: Option<String>,
+    /// Whether the operator has named one of its URLs.
+    #[serde(skip)]
+    pub is_endpoint: bool,
+    /// Whether it accepts connections, although it is unreachable.
+    #[serde(skip)]
+    pub is_port_open: bool,
     /// Why it is unreachable.
     pub error: Option<String>,
     /// `rusd` or `etcd`.
@@ -63,6 +95,11 @@ pub struct Member {
     pub revision: Option<i64>,
     pub raft_term: Option<u64>,
     pub raft_applied_index: Option<u64>,
+    pub log_end: Option<LogEnd>,
+    #[serde(skip)]
+    pub committed_index: Option<u64>,
+    #[serde(skip)]
+    pub view: Option<View>,
     /// Entries committed a second ago that it has not applied yet.
     pub behind_entries: Option<u64>,
     pub db_size_bytes: Option<u64>,
@@ -141,7 +178,7 @@ pub struct Member {
     pub connected: Vec<String>,
     #[serde(skip)]
     pub is_downgraded: bool,
-    /// Also set for a canary whose verdict was not read.
+    /// Also set for a canary whose verdict was not read, and for one that etcd has made a voter.
     #[serde(skip)]
     pub is_canary: bool,
 }
@@ -167,11 +204,36 @@ impl Member {
         self.rusd_version.as_deref().or(self.version.as_deref())
     }
 
-    pub fn is_reachable(&self) -> bool {
-        !matches!(self.role, Role::Down | Role::Unstarted | Role::Unready)
+    pub fn member_role(&self) -> MemberRole {
+        self.listed.0
     }
 
-    /// Whether its process runs, even if it serves no clients.
+    /// Notes that it is a canary, which no member list says.
+    pub fn become_canary(&mut self) {
+        self.is_canary = true;
+        if self.listed.0 == MemberRole::Learner {
+            self.listed.0 = MemberRole::Canary;
+        }
+    }
+
+    /// The incarnation whose peers it accepts, if that is known.
+    pub fn incarnation(&self) -> Option<u64> {
+        self.view.as_ref().map(|view| view.incarnation).filter(|id| *id != 0)
+    }
+
+    /// Whether it has left its voters, and has nothing of the promoted cluster yet.
+    pub fn is_waiting(&self) -> bool {
+        self.view.as_ref().is_some_and(|view| view.is_waiting)
+    }
+
+    pub fn is_reachable(&self) -> bool {
+        match self.role {
+            Role::Leader | Role::Follower | Role::Learner => true,
+            Role::Unstarted | Role::Unready | Role::Left | Role::Down => false,
+        }
+    }
+
+    /// Whether it runs in this incarnation, even if it serves no clients.
     pub fn is_running(&self) -> bool {
         self.is_reachable() || self.role == Role::Unready
     }
@@ -183,6 +245,15 @@ impl Member {
         self.unreachable_peers = ids("rusd_peer_unreachable", "peer");
         self.unreachable_peer_ports = ids("rusd_peer_port_unreachable", "peer");
         self.needs_all_voters = page.metric("rusd_election_needs_all_voters") == Some(1.0);
+    }
+
+    /// The role that a member claims, for want of a member list.
+    pub fn own_role(page: &HttpResponse, is_learner: bool) -> MemberRole {
+        match Canary::read(page) {
+            Some(canary) if canary.is_promoted => MemberRole::Voter,
+            Some(_) => MemberRole::Canary,
+            None => MemberRole::from_flags(is_learner, false, page.metric(STANDBY_LAG).is_some()),
+        }
     }
 
     pub fn read_metrics(&mut self, page: &HttpResponse) {
@@ -197,11 +268,14 @@ impl Member {
             () => Role::Follower,
         };
         self.canary = Canary::read(page);
-        self.is_canary = self.canary.is_some();
-        self.is_voter &= self.role != Role::Learner || self.is_canary;
+        if self.canary.is_some() {
+            self.become_canary();
+        }
         self.has_leader = is("etcd_server_has_leader");
         self.read_peers(page);
-        self.is_standby |= page.metric(STANDBY_LAG).is_some();
+        let end = size("rusd_log_last_term").zip(size("rusd_log_last_index"));
+        self.log_end = end.map(|(term, index)| LogEnd { term, index });
+        self.committed_index = size("etcd_server_proposals_committed_total");
         self.standby_lag_secs = standby_lag_secs(page);
         self.version = page.label("etcd_server_version").map(str::to_owned);
         self.rusd_version = page.label("rusd_server_version").map(str::to_owned);

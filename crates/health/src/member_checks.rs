@@ -3,6 +3,7 @@
 use super::member::Member;
 use super::report::{CheckContext, Finding, Step, names};
 use rusd_gocompat::iec_bytes;
+use rusd_role::MemberRole;
 
 /// Quota usage at which a finding is reported.
 const QUOTA_WARN_PERCENT: u64 = 80;
@@ -16,26 +17,11 @@ fn finding(name: &'static str, member: &Member, text: String, next: Vec<Step>) -
     Finding { name, members: vec![member.name.clone()], text, next }
 }
 
-/// Reports the members that are in contact with another history of the cluster.
-pub fn history_conflict(context: &CheckContext<'_>) -> Vec<Finding> {
-    let members: Vec<&Member> =
-        context.reachable().filter(|member| member.history_conflicts > Some(0)).collect();
-    let Some(first) = members.first() else { return Vec::new() };
-    let next = vec![context.log_of(first)];
-    let members = names(&members);
-    let text = format!(
-        "History conflict: peers of {} hold another history of this cluster, so clients may see \
-         different data. The log names them. Stop the side that you do not want, and move its data \
-         dirs aside.",
-        members.join(", ")
-    );
-    vec![Finding { name: "history_conflict", members, text, next }]
-}
-
 /// Reports the members through which no write would commit.
 pub fn stalls(context: &CheckContext<'_>) -> Vec<Finding> {
-    let members: Vec<&Member> =
-        context.reachable().filter(|member| member.are_writes_stalled == Some(true)).collect();
+    // A standby that is behind has a finding of its own, and delays no write at a voter.
+    let awaited = context.reachable().filter(|member| member.member_role().may_be_awaited());
+    let members = Vec::from_iter(awaited.filter(|member| member.are_writes_stalled == Some(true)));
     if members.is_empty() {
         return Vec::new();
     }
@@ -73,7 +59,10 @@ pub fn standbys(context: &CheckContext<'_>) -> Vec<Finding> {
             format!("Standby {} {lag}. Check its disk, and its link to the voters.", member.name);
         Some(finding("standby_lags", member, text, vec![context.log_of(member)]))
     };
-    context.reachable().filter(|member| member.is_standby).filter_map(of).collect()
+    // Without a quorum there is nothing to follow.
+    let follows =
+        |it: &&Member| it.member_role() == MemberRole::Standby && context.cluster.has_quorum;
+    context.reachable().filter(follows).filter_map(of).collect()
 }
 
 pub fn scrubs(context: &CheckContext<'_>) -> Vec<Finding> {
@@ -180,9 +169,13 @@ pub fn space(context: &CheckContext<'_>) -> Vec<Finding> {
             && !member.is_canary
             && percent >= u128::from(QUOTA_WARN_PERCENT)
         {
+            let effect = match member.member_role().may_be_awaited() {
+                true => "Writes are rejected once it is full",
+                false => "As a voter, it would reject writes once it is full",
+            };
             let text = format!(
-                "Quota nearly exhausted: {} uses {percent}% of {}. Writes are rejected once it \
-                 is full. Compact and defragment, or raise --quota-backend-bytes on all members.",
+                "Quota nearly exhausted: {} uses {percent}% of {}. {effect}. \
+                 Compact and defragment, or raise --quota-backend-bytes on all members.",
                 member.name,
                 iec_bytes(quota)
             );
@@ -191,10 +184,13 @@ pub fn space(context: &CheckContext<'_>) -> Vec<Finding> {
         if let (Some(free), Some(low)) = (member.disk_free_bytes, member.disk_low_bytes)
             && free < low.saturating_mul(2)
         {
-            let effect = match member.canary {
-                Some(_) => "A full disk stops this canary.".to_owned(),
-                None if member.is_standby => "A full disk stops this standby.".to_owned(),
-                None => format!("Writes are rejected below {}.", iec_bytes(low)),
+            let effect = match member.member_role() {
+                role @ (MemberRole::Canary | MemberRole::Standby) => {
+                    format!("A full disk stops this {}.", role.name())
+                }
+                MemberRole::Voter | MemberRole::PendingVoter | MemberRole::Learner => {
+                    format!("Writes are rejected below {}.", iec_bytes(low))
+                }
             };
             let text =
                 format!("Low disk space on {}: {} free. {effect}", member.name, iec_bytes(free));

@@ -2,6 +2,7 @@
 //! without serving, and an election that waits for all voters.
 
 use super::member::{Member, Role};
+use super::recovery::Copies;
 use super::report::{CheckContext, Finding, names};
 
 /// Reports each pair of running members of which one cannot reach the other. The cluster serves
@@ -18,9 +19,13 @@ pub fn links(context: &CheckContext<'_>) -> Vec<Finding> {
             if !misses(from, to) {
                 continue;
             }
+            let risk = match [from, to].iter().all(|it| it.member_role().may_be_awaited()) {
+                true => "The loss of another member may stop the cluster",
+                false => "No write waits for a standby, but it may fall behind",
+            };
             let text = format!(
-                "Link down: {} cannot reach {} at {}, although both run. The loss of another \
-                 member may stop the cluster. Check DNS, the firewall and the peer certificates.",
+                "Link down: {} cannot reach {} at {}, although both run. {risk}. Check DNS, the \
+                 firewall and the peer certificates.",
                 from.name,
                 to.name,
                 to.peer_urls.join(", ")
@@ -77,18 +82,24 @@ pub fn waits_for_all_voters(context: &CheckContext<'_>) -> Option<Finding> {
     // A voter may respond to this command, and still be cut off from the others.
     let is_missing = |voter: &&Member| {
         let is_cut_off = waiting.iter().any(|member| member.unreachable_peers.contains(&voter.id));
-        voter.is_voter && (!voter.is_running() || is_cut_off)
+        context.cluster.votes(voter) && (!voter.is_running() || is_cut_off)
     };
     let missing: Vec<&Member> = members.iter().filter(is_missing).collect();
     if missing.is_empty() || waiting.is_empty() {
         return None;
     }
+    let advice = Copies::of(context.cluster).advice(context.connection);
     let text = format!(
         "No leader: the election waits for all voters, and {0} cannot be reached. The quorum needs \
          a new member, whose vote could lose writes that only {0} has. Start {0}, or repair its \
-         links. Only if it is lost for good, stop the new member, and start the member with the \
-         newest data with --force-new-cluster, once.",
-        names(&missing).join(", ")
+         links. {1}",
+        names(&missing).join(", "),
+        advice.text
     );
-    Some(Finding { name: "waits_for_all_voters", members: names(&missing), text, next: Vec::new() })
+    Some(Finding {
+        name: "waits_for_all_voters",
+        members: names(&missing),
+        text,
+        next: advice.next,
+    })
 }

@@ -2,7 +2,8 @@
 
 use super::cluster::Cluster;
 use super::member::Member;
-use rusd_gocompat::shell_quote;
+use rusd_gocompat::{escape_unprintable, shell_quote};
+use rusd_role::MemberRole;
 use serde::Serialize;
 use std::collections::BTreeSet;
 
@@ -20,6 +21,14 @@ pub struct Finding {
 }
 
 impl Finding {
+    /// The text, and a line for each step.
+    #[must_use]
+    pub fn with_steps(&self) -> String {
+        self.next
+            .iter()
+            .fold(escape_unprintable(&self.text), |text, step| format!("{text}\n    {step}"))
+    }
+
     /// Whether writes, data or backups are affected already.
     #[must_use]
     pub fn is_critical(&self) -> bool {
@@ -31,6 +40,8 @@ impl Finding {
             "clusters_differ",
             "no_majority",
             "no_leader",
+            "must_rejoin",
+            "promotion_unfinished",
             "writes_stalled",
             "histories_differ",
             "revisions_differ",
@@ -50,10 +61,28 @@ pub struct Step {
     pub command: String,
 }
 
+impl std::fmt::Display for Step {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        match &self.on {
+            Some(on) => {
+                write!(f, "on {}: {}", escape_unprintable(on), escape_unprintable(&self.command))
+            }
+            None => f.write_str(&escape_unprintable(&self.command)),
+        }
+    }
+}
+
+impl Step {
+    pub(crate) fn stop(member: &Member) -> Self {
+        let command = format!("systemctl stop {}", member.program.unwrap_or("rusd"));
+        Self { on: Some(member.name.clone()), command }
+    }
+}
+
 /// The connection flags of this invocation, repeated in suggested commands.
 #[derive(Clone, Debug, Default)]
 pub struct ConnectionArgs {
-    /// ` --endpoints=...`, or nothing.
+    /// The flags that name or discover the endpoints, or nothing.
     pub endpoints: String,
     /// The other connection flags, without secrets.
     pub others: String,
@@ -72,11 +101,20 @@ impl ConnectionArgs {
         Step { on: None, command: format!("rusd {args}{}{}", self.endpoints, self.others) }
     }
 
+    /// One of rusd's own commands, for these members only. Its flag overrides the environment.
+    pub fn rusd_at(&self, members: &[&Member], args: &str) -> Step {
+        let urls = endpoints_of(members);
+        Step { on: None, command: format!("rusd {args} --endpoints={urls}{}", self.others) }
+    }
+
+    /// The command that makes a stopped member a standby of the cluster that has these members.
+    pub fn rejoin(&self, serving: &[&Member]) -> Step {
+        self.rusd_at(serving, "rejoin --standby --data-dir=DIR")
+    }
+
     /// An etcdctl command for these members only, at the URLs where they responded.
     pub fn ctl_at(&self, members: &[&Member], args: &str) -> Step {
-        let urls: Vec<&str> =
-            members.iter().filter_map(|member| member.endpoint.as_deref()).collect();
-        let urls = shell_quote(urls.join(","));
+        let urls = endpoints_of(members);
         // etcdctl rejects a flag that is also set in the environment.
         let command = match self.has_variable {
             true => format!("ETCDCTL_ENDPOINTS={urls} rusd ctl{} {args}", self.others),
@@ -84,6 +122,11 @@ impl ConnectionArgs {
         };
         Step { on: None, command }
     }
+}
+
+fn endpoints_of(members: &[&Member]) -> String {
+    let urls = members.iter().filter_map(|member| member.endpoint.as_deref());
+    shell_quote(Vec::from_iter(urls).join(","))
 }
 
 /// The input of the health checks.
@@ -103,11 +146,20 @@ impl CheckContext<'_> {
         self.reachable().filter(|member| !member.is_canary)
     }
 
-    /// An etcdctl command for the whole cluster. It avoids a canary, which refuses changes.
+    /// An etcdctl command for the whole cluster. It avoids the members that refuse changes, and
+    /// those of other incarnations.
     pub(crate) fn ctl(&self, args: &str) -> Step {
-        let regular: Vec<&Member> = self.regular().collect();
-        if !regular.is_empty() && self.reachable().any(|member| member.canary.is_some()) {
-            return self.connection.ctl_at(&regular, args);
+        let refuses = |member: &Member| match member.member_role() {
+            MemberRole::Voter | MemberRole::PendingVoter => member.canary.is_some(),
+            // etcdctl passes over a learner, and the endpoints rarely name only that.
+            MemberRole::Learner => false,
+            MemberRole::Standby => true,
+            MemberRole::Canary => member.canary.is_some(),
+        };
+        let accepting = Vec::from_iter(self.regular().filter(|member| !refuses(member)));
+        let is_mixed = self.reachable().any(refuses) || !self.cluster.outsiders.is_empty();
+        if is_mixed && !accepting.is_empty() {
+            return self.connection.ctl_at(&accepting, args);
         }
         self.connection.ctl(args)
     }

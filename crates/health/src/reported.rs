@@ -3,9 +3,11 @@
 
 use super::cluster::Cluster;
 use super::continuous::ContinuousBackup;
-use super::member::{Alarm, Member, Role};
+use super::member::{Alarm, ListedRole, Member, Role};
 use super::page::HttpResponse;
 use super::report::{CheckContext, ConnectionArgs, Finding};
+use super::view::View;
+use rusd_role::MemberRole;
 
 /// A cluster as one of its members sees it.
 #[derive(Debug, Default)]
@@ -25,15 +27,16 @@ pub struct ClusterReport {
 }
 
 /// An entry of the member list.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 #[allow(missing_docs)]
 pub struct MemberReport {
     pub id: u64,
     pub name: String,
     pub peer_urls: Vec<String>,
     pub client_urls: Vec<String>,
-    pub is_learner: bool,
-    pub is_standby: bool,
+    pub role: MemberRole,
+    /// Only the member that reports has one.
+    pub view: Option<View>,
     /// `None` if it does not respond.
     pub state: Option<ReportedState>,
 }
@@ -68,8 +71,9 @@ impl ClusterReport {
         let mut member = Member {
             name: if report.name.is_empty() { id.clone() } else { report.name.clone() },
             id,
-            is_voter: !report.is_learner,
-            is_standby: report.is_standby,
+            listed: ListedRole(report.role),
+            view: report.view.clone(),
+            client_urls: report.client_urls.clone(),
             peer_urls: report.peer_urls.clone(),
             ..Member::default()
         };
@@ -82,7 +86,7 @@ impl ClusterReport {
             |(name, id): &(String, u64)| Alarm { name: name.clone(), member_id: format!("{id:x}") };
         Member {
             role: match () {
-                () if report.is_learner => Role::Learner,
+                () if !report.role.is_listed_as_voter() => Role::Learner,
                 () if report.id == self.leader_id => Role::Leader,
                 () => Role::Follower,
             },
@@ -111,9 +115,10 @@ pub fn check_metrics(name: &str, endpoint: Option<String>, page: &HttpResponse) 
     let mut member = Member { name: name.into(), endpoint, ..Member::default() };
     member.read_metrics(page);
     member.id = page.label("etcd_server_id").unwrap_or_default().to_owned();
-    // As a cluster of one, it passes the checks of the quorum.
-    member.is_voter = true;
-    check(&Cluster { members: vec![member], has_quorum: true, ..Cluster::default() })
+    member.listed = ListedRole(Member::own_role(page, member.role == Role::Learner));
+    let cluster = Cluster { members: vec![member], has_quorum: true, ..Cluster::default() };
+    // One member's metrics say nothing of the quorum.
+    check(&cluster).into_iter().filter(|finding| finding.name != "no_answer").collect()
 }
 
 /// States what a member's metrics say about the continuous backup, if it has one.

@@ -1,14 +1,15 @@
 //! Blocking operations on a cluster, for commands in which they are one step: `rusd join`, `keep`,
-//! `bundle`, `send-snapshot` and `stage-restore`. They never prompt, and leave stdout alone.
+//! `bundle`, `send-snapshot` and `stage-restore`. They leave stdout alone, and only
+//! [`Admin::with_password`] prompts.
 
 use crate::members;
-use crate::status::{Inspector, Listing, PROBE_TIMEOUT, inspect_cluster};
+use crate::status::{Inspector, Listing, MemberRole, PROBE_TIMEOUT, inspect_cluster};
 use rusd_client::pb::{Member, MemberAddRequest, MemberRemoveRequest};
 use rusd_ctl::args::{Arg, Command, CommandPath, DEFAULT_COMMAND};
 use rusd_ctl::client::{Client, Deadline, RpcError, method, quiet_client};
 use rusd_ctl::commands::{endpoint, snapshot};
 use rusd_ctl::exit::Exit;
-use rusd_ctl::settings::variable;
+use rusd_ctl::settings::{prompt_password, variable};
 use rusd_ctl::{Invocation, log, native};
 use rusd_gocompat::escape_unprintable;
 use std::collections::BTreeMap;
@@ -28,9 +29,9 @@ pub struct Admin {
 /// Why an operation failed.
 #[derive(Debug, thiserror::Error)]
 pub enum AdminError {
-    /// A request failed. A change may still have taken effect.
-    #[error("{}", .0.reason())]
-    Rpc(#[from] RpcError),
+    /// A request failed at these endpoints. A change may still have taken effect.
+    #[error("{}: {}", .0, .1.reason())]
+    Rpc(String, RpcError),
     /// What the equivalent command reports, such as a wrong setting or an unsafe change.
     #[error("{0}")]
     Command(String),
@@ -89,6 +90,19 @@ impl Admin {
         self
     }
 
+    /// Prompts once for the password of a user who was given without one.
+    pub fn with_password(self) -> Result<Self, AdminError> {
+        let value = |name: &str| self.environment.get(name.as_bytes());
+        if value("ETCDCTL_PASSWORD").is_some()
+            || value("ETCDCTL_USER").is_none_or(|it| it.contains(&b':'))
+        {
+            return Ok(self);
+        }
+        let password =
+            prompt_password("Password: ").map_err(|it| AdminError::Command(it.to_string()))?;
+        Ok(self.with("ETCDCTL_PASSWORD", &password))
+    }
+
     /// Returns the member list, which requires a quorum.
     pub fn members(&self) -> Result<Vec<Member>, AdminError> {
         Ok(self.listing()?.members)
@@ -127,17 +141,41 @@ impl Admin {
 
     /// Adds a member unless it is one, with the checks and retries of `rusd add`.
     pub fn add(&self, name: &str, peer_urls: &str) -> Result<(), AdminError> {
-        block_on(members::add_quietly(self.invocation(), name, peer_urls, false))
+        block_on(members::add_quietly(self.invocation(), name, peer_urls, MemberRole::Voter))
     }
 
     /// Like [`Self::add`], for a standby.
     pub fn add_standby(&self, name: &str, peer_urls: &str) -> Result<(), AdminError> {
-        block_on(members::add_quietly(self.invocation(), name, peer_urls, true))
+        block_on(members::add_quietly(self.invocation(), name, peer_urls, MemberRole::Standby))
     }
 
     /// Replaces a member that is down, with the checks and retries of `rusd replace`.
     pub fn replace(&self, name: &str, peer_urls: &str) -> Result<(), AdminError> {
         block_on(members::replace_quietly(self.invocation(), name, peer_urls))
+    }
+
+    /// Lists a stopped member as a new standby, or changes nothing. `old_ids` are those of its
+    /// cluster and its own. Returns the cluster that has added it, and the names of the voters.
+    pub fn rejoin(
+        &self,
+        old_ids: (u64, u64),
+        name: &str,
+        peer_urls: &[String],
+    ) -> Result<(Self, Vec<String>), AdminError> {
+        let rejoined = members::rejoin_quietly(self.invocation(), old_ids, name, peer_urls);
+        block_on(rejoined).map(|(endpoints, voters)| (self.at(&endpoints), voters))
+    }
+
+    /// This cluster, reached only through its voters. It fails unless the endpoints belong to one
+    /// incarnation that has a quorum.
+    pub fn verified(&self) -> Result<Self, AdminError> {
+        block_on(members::serving_endpoints(self.invocation())).map(|endpoints| self.at(&endpoints))
+    }
+
+    fn at(&self, endpoints: &[String]) -> Self {
+        let mut cluster = self.clone().with("ETCDCTL_ENDPOINTS", &endpoints.join(","));
+        cluster.environment.remove(&b"ETCDCTL_DISCOVERY_SRV"[..]);
+        cluster
     }
 
     /// Whether this URL passes `endpoint health`.
@@ -186,7 +224,8 @@ impl Admin {
         block_on(async {
             let settings = self.invocation().settings().await?;
             let client = quiet_client(&settings).await?;
-            send(client, settings.deadline()).await.map_err(AdminError::Rpc)
+            let failed = |error| AdminError::Rpc(settings.endpoints.join(", "), error);
+            send(client, settings.deadline()).await.map_err(failed)
         })
     }
 

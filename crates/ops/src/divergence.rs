@@ -4,7 +4,9 @@
 //! through the sorted keys side by side. So its memory does not grow with the store.
 
 use crate::status::local::apply_by_default;
-use crate::status::{Inspector, LocalConnection, Member, PROBE_TIMEOUT, inspect_cluster};
+use crate::status::{
+    Inspector, LocalConnection, Member, PROBE_TIMEOUT, inspect_cluster, why_unlisted,
+};
 use rusd_client::pb::repair::{AcceptMajorityRequest, AcceptMajorityResponse};
 use rusd_client::pb::{KeyValue, RangeRequest};
 use rusd_ctl::Invocation;
@@ -33,7 +35,7 @@ static COMPARE: Command = Command {
               that has left service because it differs. For each key that differs it prints\n\
               which members have which version, for up to 100 keys. It changes nothing.\n\n\
               Exits with 0 if no key differs, and with 1 otherwise.\n",
-    examples: "rusd compare --endpoints=https://10.0.0.1:2379 --cacert=ca.crt --user=root",
+    examples: "rusd compare",
     ..DEFAULT_COMMAND
 };
 
@@ -68,10 +70,17 @@ async fn connect(inspector: &Inspector, member: &Member) -> Outcome<Client> {
     let Some(endpoint) = member.endpoint.as_ref().filter(|_| member.is_reachable()) else {
         return fail(
             FAILED,
-            format!("{name} is unreachable: {}", member.error.as_deref().unwrap_or_default()),
+            format!(
+                "{name} is unreachable at {}: {}",
+                member.endpoint.as_deref().unwrap_or("any URL"),
+                member.error.as_deref().unwrap_or_default()
+            ),
         );
     };
-    inspector.client(endpoint).await.or_else(|error| fail(FAILED, format!("{name}: {error}")))
+    inspector
+        .client(endpoint)
+        .await
+        .or_else(|error| fail(FAILED, format!("{name} at {endpoint}: {error}")))
 }
 
 async fn run_accept(mut call: Invocation) -> Outcome {
@@ -80,7 +89,8 @@ async fn run_accept(mut call: Invocation) -> Outcome {
     let inspector = Inspector::new(call.settings().await?, PROBE_TIMEOUT)?;
     let cluster = inspect_cluster(&inspector).await?;
     let Some(member) = cluster.members.iter().find(|it| it.name == name || it.id == name) else {
-        return fail(FAILED, format!("no reachable endpoint lists a member named {name:?}"));
+        let unknown = format!("no reachable endpoint lists a member named {name:?}");
+        return fail(FAILED, if cluster.is_listed { unknown } else { why_unlisted(&cluster) });
     };
     let request =
         AcceptMajorityRequest { member_id: u64::from_str_radix(&member.id, 16).unwrap_or(0) };
@@ -151,6 +161,13 @@ async fn run_compare(mut call: Invocation) -> Outcome {
             stderr_line(format_args!("Warning: {name} does not respond, and is not compared."));
             continue;
         };
+        // The voters may have compacted the revision of a standby that is behind.
+        if !member.member_role().may_be_awaited() && member.behind_entries > Some(0) {
+            stderr_line(format_args!(
+                "Warning: the standby {name} is behind, and is not compared."
+            ));
+            continue;
+        }
         revision = revision.min(current);
         let client = connect(&inspector, member).await?;
         cursors.push(Cursor { name, client, page: VecDeque::new(), next: Some(vec![0]) });

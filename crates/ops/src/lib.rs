@@ -18,6 +18,7 @@ pub mod divergence;
 mod kv;
 pub mod limits;
 pub mod members;
+mod prompt;
 pub mod status;
 pub mod to_etcd;
 pub mod top;

@@ -3,7 +3,7 @@
 
 use crate::status::local::is_given;
 use crate::status::{
-    Cluster, Inspector, LocalConnection, Member, PROBE_TIMEOUT, Role, inspect_cluster,
+    Cluster, Inspector, LocalConnection, Member, MemberRole, PROBE_TIMEOUT, Role, inspect_cluster,
 };
 use futures::future::{join_all, try_join_all};
 use rusd_client::pb::limits::{ListRequest, ListResponse};
@@ -277,7 +277,7 @@ async fn check_cluster(mut call: Invocation, version: &str, report: &mut Report)
     let inspector = Inspector::new(settings.clone(), timeout)?;
     let cluster = inspect_cluster(&inspector).await?;
     check_members(&cluster, report);
-    for Member { name, id, .. } in cluster.members.iter().filter(|it| it.is_standby) {
+    for Member { name, id, .. } in cluster.members.iter().filter(|it| !etcd_has(it.member_role())) {
         report.obstacles.push(format!(
             "{name} is a standby, and etcd has none. Run `etcdctl member remove {id}`"
         ));
@@ -293,7 +293,7 @@ async fn check_cluster(mut call: Invocation, version: &str, report: &mut Report)
         None => report.add_unknown("the members' hashes"),
     }
     let remaining = || cluster.members.iter().filter(|member| member.program != Some("etcd"));
-    let voters = remaining().filter(|member| member.is_reachable() && member.is_voter);
+    let voters = remaining().filter(|member| member.is_reachable() && is_voter(member));
     let newest = voters.max_by_key(|member| member.raft_applied_index);
     let Some(endpoint) = newest.and_then(|member| member.endpoint.as_deref()) else {
         if remaining().next().is_some() {
@@ -321,7 +321,7 @@ async fn check_cluster(mut call: Invocation, version: &str, report: &mut Report)
                 .into(),
         );
     }
-    report.add_needs(version, bytes, cluster.members.iter().filter(|it| !it.is_voter).count());
+    report.add_needs(version, bytes, cluster.members.iter().filter(|it| !is_voter(it)).count());
     let quota = EtcdQuota::for_snapshot(bytes).bytes();
     for Member { name, disk_free_bytes, quota_bytes, .. } in
         remaining().filter(|it| it.is_reachable())
@@ -337,6 +337,20 @@ async fn check_cluster(mut call: Invocation, version: &str, report: &mut Report)
     Ok(())
 }
 
+/// Whether a member can keep this role under etcd.
+fn etcd_has(role: MemberRole) -> bool {
+    match role {
+        MemberRole::Voter | MemberRole::PendingVoter | MemberRole::Learner | MemberRole::Canary => {
+            true
+        }
+        MemberRole::Standby => false,
+    }
+}
+
+fn is_voter(member: &Member) -> bool {
+    member.member_role().is_listed_as_voter()
+}
+
 /// Compares the hashes of rusd's voters that respond. `None` if they can't be compared.
 async fn have_equal_data(
     inspector: &Inspector,
@@ -344,7 +358,7 @@ async fn have_equal_data(
     limit: Duration,
 ) -> Option<bool> {
     let remaining = || cluster.members.iter().filter(|it| it.program != Some("etcd"));
-    let voters = || remaining().filter(|it| it.is_voter && it.revision.is_some());
+    let voters = || remaining().filter(|it| is_voter(it) && it.revision.is_some());
     if voters().count() < 2 {
         return Some(true);
     }
@@ -386,7 +400,7 @@ fn check_coverage(cluster: &Cluster, report: &mut Report) {
         let name = &member.name;
         if !member.complaints.is_empty() {
             report.add_unknown(&format!("{name} ({})", member.complaints.join("; ")));
-        } else if member.is_voter && member.revision.is_none() {
+        } else if is_voter(member) && member.revision.is_none() {
             report.add_unknown(&format!("the status of {name}"));
         } else if cluster.has_quorum && !member.has_leader && member.program != Some("etcd") {
             report.obstacles.push(format!("{name} has no leader; see `rusd status`"));
@@ -455,7 +469,6 @@ mod tests {
                 name: "a".into(),
                 id: "1".into(),
                 role: Role::Leader,
-                is_voter: true,
                 has_leader: true,
                 revision: Some(1),
                 disk_free_bytes: Some(u64::MAX),

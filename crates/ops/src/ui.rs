@@ -67,7 +67,7 @@ static UI: Command = Command {
               certificate. Whoever has the URL can read what these credentials can read.\n\n\
               Without endpoints it uses the member on this host. With authentication enabled, the UI\n\
               acts as --user, or else as the user that --cert names, or else asks for a password.",
-    examples: "rusd ui --endpoints=https://10.0.0.1:2379 --cacert=ca.crt --cert=root.crt --key=root.key",
+    examples: "rusd ui",
     flags: &[Flag::new("port", FlagKind::Int, "0", "Port to listen on; by default a free one")],
     ..DEFAULT_COMMAND
 };

@@ -30,13 +30,14 @@ impl RunningCluster {
 
     /// Removes the member that had the settings `old`, which must be down, in favour of `new`.
     pub fn retire(&self, name: &str, old: &EnvFile, new: &EnvFile) -> Result<(), MembershipError> {
-        let members = self.0.members()?;
+        let cluster = self.0.verified()?;
+        let members = cluster.members()?;
         let is_abandoned =
             |member: &&Member| member.name.is_empty() && is_at(member, old) && !is_at(member, new);
         if members.iter().any(|member| member.name == name) {
-            self.0.replace(name, peer_urls(new))?;
+            cluster.replace(name, peer_urls(new))?;
         } else if let Some(unstarted) = members.iter().find(is_abandoned) {
-            self.0.member_remove(unstarted.id)?;
+            cluster.member_remove(unstarted.id)?;
         }
         Ok(())
     }
@@ -49,8 +50,9 @@ impl RunningCluster {
         is_standby: bool,
     ) -> Result<u64, MembershipError> {
         let add = if is_standby { Admin::add_standby } else { Admin::add };
-        add(&self.0, name, peer_urls(settings))?;
-        let members = self.0.members()?;
+        let cluster = self.0.verified()?;
+        add(&cluster, name, peer_urls(settings))?;
+        let members = cluster.members()?;
         let own = members.iter().find(|member| is_at(member, settings));
         let id = own.ok_or(MembershipError::NotListed)?.id;
         let mut entries = Vec::new();

@@ -3,19 +3,20 @@
 //! disruption.
 
 use super::MemberSpec;
-use rusd_client::pb::sites::{AddStandbyRequest, SetRoleRequest};
-use rusd_client::pb::{
-    Member, MemberAddRequest, MemberAddResponse, MemberRemoveRequest, MemberRemoveResponse,
-};
-use rusd_ctl::client::{Client, RpcError, method};
+use super::target::Target;
+use crate::status::{Inspector, MemberRole};
+use futures::future::join_all;
+use rusd_client::pb::sites::{AddStandbyRequest, RecordSwitchRequest, SetRoleRequest};
+use rusd_client::pb::{Member, MemberAddRequest, MemberRemoveRequest};
+use rusd_ctl::client::{Client, Deadline, RpcError, method};
 use rusd_ctl::exit::{FAILED, Outcome, fail};
-use rusd_ctl::print::stderr_line;
+use rusd_ctl::print::stderr_escaped;
 use std::time::Duration;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 use tonic::Code;
 
-/// Timeout of one RPC. Removing the leader includes a leader transfer.
-const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
+/// A member that takes longer to record a switch is left out.
+const RECORD_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long transient errors are retried.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(60);
 const RETRY_DELAY: Duration = Duration::from_secs(1);
@@ -46,46 +47,36 @@ pub struct Added {
 }
 
 /// Removes a member permanently.
-pub async fn remove(client: &Client, id: u64) -> Outcome {
-    let send = async || {
-        let request = MemberRemoveRequest { id };
-        client
-            .call::<_, MemberRemoveResponse>(
-                method::MEMBER_REMOVE,
-                request,
-                Some(Instant::now() + REQUEST_TIMEOUT),
-            )
-            .await
-            .map(drop)
+pub async fn remove(target: &Target<'_>, id: u64) -> Outcome {
+    let send = async |client: &Client, deadline| {
+        client.call(method::MEMBER_REMOVE, MemberRemoveRequest { id }, deadline).await
     };
-    retry_until_listed("remove the member", client, send, |members| {
+    retry_until_listed("remove the member", target, send, |members| {
         members.iter().all(|member| member.id != id).then_some(())
     })
     .await
 }
 
 /// Adds a member. `before` holds the IDs of the existing members.
-pub(super) async fn add(client: &Client, wanted: &MemberSpec, before: &[u64]) -> Outcome<Added> {
-    let MemberSpec { ref peer_urls, is_learner, is_standby, .. } = *wanted;
-    let send = async || {
-        if is_standby {
-            let request = AddStandbyRequest { peer_urls: peer_urls.clone() };
-            return client
-                .call(method::ADD_STANDBY, request, Some(Instant::now() + REQUEST_TIMEOUT))
-                .await
-                .map_err(explain);
-        }
+pub(super) async fn add(
+    target: &Target<'_>,
+    wanted: &MemberSpec,
+    before: &[u64],
+) -> Outcome<Added> {
+    let peer_urls = &wanted.peer_urls;
+    let send = async |client: &Client, deadline| {
+        let is_learner = match wanted.role {
+            MemberRole::Voter | MemberRole::PendingVoter => false,
+            MemberRole::Learner | MemberRole::Canary => true,
+            MemberRole::Standby => {
+                let request = AddStandbyRequest { peer_urls: peer_urls.clone() };
+                return client.call(method::ADD_STANDBY, request, deadline).await.map_err(explain);
+            }
+        };
         let request = MemberAddRequest { peer_ur_ls: peer_urls.clone(), is_learner };
-        client
-            .call::<_, MemberAddResponse>(
-                method::MEMBER_ADD,
-                request,
-                Some(Instant::now() + REQUEST_TIMEOUT),
-            )
-            .await
-            .map(drop)
+        client.call(method::MEMBER_ADD, request, deadline).await
     };
-    retry_until_listed("add the member", client, send, |members| {
+    retry_until_listed("add the member", target, send, |members| {
         let added = find_new_member(members, peer_urls, before)?;
         Some(Added { id: added.id, members: members.to_vec() })
     })
@@ -93,21 +84,28 @@ pub(super) async fn add(client: &Client, wanted: &MemberSpec, before: &[u64]) ->
 }
 
 /// Makes a voter a standby, or a standby a voter once it has caught up.
-pub async fn set_role(client: &Client, id: u64, is_standby: bool) -> Outcome {
-    let send = async || {
+pub async fn set_role(target: &Target<'_>, id: u64, name: &str, is_standby: bool) -> Outcome {
+    let send = async |client: &Client, deadline| {
         let request = SetRoleRequest { id, is_standby };
-        client
-            .call(method::SET_ROLE, request, Some(Instant::now() + REQUEST_TIMEOUT))
-            .await
-            .map_err(explain)
+        client.call(method::SET_ROLE, request, deadline).await.map_err(explain)
     };
-    retry_until_listed(&format!("change the role of {id:x}"), client, send, |members| {
+    retry_until_listed(&format!("change the role of {name}"), target, send, |members| {
         members
             .iter()
             .any(|member| member.id == id && member.is_learner == is_standby)
             .then_some(())
     })
     .await
+}
+
+/// Tells these members which voters are meant. Only `rusd status` and a repeated command use the
+/// record, and release 0.5.0 keeps none, so a failure stops nothing.
+pub async fn record_switch(inspector: &Inspector, endpoints: &[String], from: &[u64], to: &[u64]) {
+    let record = async |endpoint: &String| {
+        let request = RecordSwitchRequest { from: from.into(), to: to.into() };
+        inspector.client(endpoint).await?.call::<_, ()>(method::RECORD_SWITCH, request, None).await
+    };
+    join_all(endpoints.iter().map(|endpoint| timeout(RECORD_TIMEOUT, record(endpoint)))).await;
 }
 
 /// Rewords etcd's errors for a standby.
@@ -136,11 +134,6 @@ fn find_new_member<'m>(
         .find(|member| !before.contains(&member.id) && are_same(&member.peer_ur_ls, peer_urls))
 }
 
-/// Whether two lists have a URL in common.
-pub fn overlap(these: &[String], those: &[String]) -> bool {
-    these.iter().any(|this| those.iter().any(|that| normalize(this) == normalize(that)))
-}
-
 /// Strips whitespace and trailing slashes, which members ignore.
 fn normalize(url: &str) -> &str {
     url.trim().trim_end_matches('/')
@@ -159,18 +152,27 @@ pub fn are_same(these: &[String], those: &[String]) -> bool {
 /// Retries a change until the member list reflects it, which `found` detects.
 async fn retry_until_listed<T>(
     what: &str,
-    client: &Client,
-    send: impl AsyncFn() -> Result<(), RpcError>,
+    target: &Target<'_>,
+    send: impl AsyncFn(&Client, Deadline) -> Result<(), RpcError>,
     found: impl Fn(&[Member]) -> Option<T>,
 ) -> Outcome<T> {
     let (began, mut last_report) = (Instant::now(), None::<Instant>);
+    let mut is_made = false;
     loop {
-        let result = send().await;
-        let listed = client.members(true, Some(Instant::now() + REQUEST_TIMEOUT)).await;
+        let result = if is_made { Ok(()) } else { target.ask(&send).await };
+        is_made = result.is_ok();
+        let listed =
+            target.ask(async |client, deadline| client.members(true, deadline).await).await;
         if let Some(found) = listed.as_ref().ok().and_then(|response| found(&response.members)) {
             return Ok(found);
         }
         let failure = match (result, listed) {
+            // An earlier attempt may have caused this refusal, and only the list would tell.
+            (Err(refusal), Err(unlisted))
+                if !is_transient(&refusal.error) && last_report.is_some() =>
+            {
+                unlisted
+            }
             (Err(failure), _) | (Ok(()), Err(failure)) => failure,
             (Ok(()), Ok(_)) => {
                 return fail(
@@ -182,11 +184,11 @@ async fn retry_until_listed<T>(
                 );
             }
         };
-        if !is_transient(&failure) || began.elapsed() > RETRY_TIMEOUT {
-            return fail(FAILED, format!("failed to {what}: {failure}"));
+        if !is_transient(&failure.error) || began.elapsed() > RETRY_TIMEOUT {
+            return fail(FAILED, format!("failed to {what} at {failure}"));
         }
         if last_report.is_none_or(|last_report| last_report.elapsed() > REPORT_INTERVAL) {
-            stderr_line(format_args!("waiting until the cluster is ready to {what}: {failure}"));
+            stderr_escaped(format_args!("waiting until the cluster is ready to {what}: {failure}"));
             last_report = Some(Instant::now());
         }
         sleep(RETRY_DELAY).await;
@@ -205,8 +207,6 @@ fn urls_are_compared_as_members_compare_them() {
     let urls = |text: &str| text.split(',').map(str::to_owned).collect::<Vec<_>>();
     assert!(are_same(&urls("http://a:1,http://b:1"), &urls("http://b:1,http://a:1/")));
     assert!(!are_same(&urls("http://a:1"), &urls("https://a:1")));
-    assert!(overlap(&urls("http://a:1,http://b:1"), &urls("http://c:1, http://b:1/")));
-    assert!(!overlap(&urls("http://a:1,http://b:1"), &urls("http://a:2")));
 }
 
 #[test]

@@ -2,7 +2,8 @@
 //! Both also work on etcd. `promote.rs` and `switch.rs` move the votes to a second site.
 //!
 //! ```text
-//! status::Cluster -> preflight: is it safe? -> change: remove, add -> wait: catch up, promote
+//! typed: can it be meant? -> status::Cluster -> preflight: is it safe? -> target: whom to ask
+//!   -> change: remove, add -> wait: catch up, promote
 //! ```
 //!
 //! | cluster | the new member is added as | and is promoted |
@@ -14,23 +15,28 @@ mod change;
 mod preflight;
 mod promote;
 mod switch;
+mod target;
+mod typed;
 mod wait;
 
 use crate::status::local::{LocalConnection, apply_by_default};
 use crate::status::{
-    Cluster, ConnectionArgs, Inspector, Member, PROBE_TIMEOUT, connection_args, inspect_cluster,
+    Cluster, ConnectionArgs, Inspector, Member, MemberRole, PROBE_TIMEOUT, connection_args,
+    consult, inspect_cluster,
 };
 use change::Added;
 use preflight::Preflight;
 use rusd_ctl::Invocation;
 use rusd_ctl::args::{Arg, Command, DEFAULT_COMMAND, Flag, FlagKind, text};
-use rusd_ctl::client::{Client, quiet_client};
 use rusd_ctl::commands::member::{peer_urls, settings};
-use rusd_ctl::exit::{FAILED, Outcome, fail};
+use rusd_ctl::exit::{Exit, FAILED, Outcome, fail};
 use rusd_ctl::native::{NativeCommand, USAGE_ERROR};
-use rusd_ctl::print::{Format, OutputBuffer, stderr_escaped};
+use rusd_ctl::print::{Format, OutputBuffer, stderr_escaped, stdout};
 use rusd_gocompat::{escape_unprintable, quote, shell_quote};
+use rusd_health::names;
+use std::io::IsTerminal;
 use std::time::Duration;
+use target::Target;
 use tokio::time::{Instant, sleep};
 use wait::CatchUpWaiter;
 
@@ -40,6 +46,11 @@ const WAIT: Flag = Flag::new(
     "true",
     "Wait until the member has caught up and is a voter. Ctrl-C stops only the wait",
 );
+const WAIT_TIMEOUT: Flag =
+    Flag::new("wait-timeout", FlagKind::Duration, "10m0s", "When that wait fails; 0 for never");
+const YES: Flag = Flag::bool("yes", "Do not prompt for confirmation");
+/// What a script is told in place of a question.
+const ADD_YES: &str = "to go on without the question, add --yes";
 
 static ADD: Command = Command {
     usage: "add NAME --peer-urls=URL",
@@ -57,6 +68,8 @@ static ADD: Command = Command {
             "Make it a standby for a second site, which serves reads and never votes",
         ),
         WAIT,
+        WAIT_TIMEOUT,
+        YES,
     ],
     ..DEFAULT_COMMAND
 };
@@ -69,7 +82,7 @@ static REPLACE: Command = Command {
         prints what to do first.\n\n\
         Then move its data directory aside, and start it with the printed settings; it \
         receives all data from its peers. The command waits for that and reports progress.",
-    examples: "rusd replace c --endpoints=http://10.0.0.1:2379",
+    examples: "rusd replace c",
     flags: &[
         Flag::new(
             "peer-urls",
@@ -88,6 +101,8 @@ static REPLACE: Command = Command {
             "Confirm that the member is down. Needed only if no other member can verify it",
         ),
         WAIT,
+        WAIT_TIMEOUT,
+        YES,
     ],
     ..DEFAULT_COMMAND
 };
@@ -127,35 +142,58 @@ async fn run_add(mut call: Invocation) -> Outcome {
     let name =
         single_arg(&call.args, "expected the new member's name: rusd add NAME --peer-urls=URL")?;
     let urls = call.flags.text("peer-urls");
+    typed::check_name(&name).or_else(|why| fail(USAGE_ERROR, why))?;
     if urls.is_empty() {
-        return fail(
-            USAGE_ERROR,
-            format!("missing peer URLs of {name}: --peer-urls=http://HOST:2380"),
-        );
+        let message = format!("missing peer URLs of {name}: --peer-urls=http://HOST:2380");
+        return fail(USAGE_ERROR, message);
     }
-    let is_standby = call.flags.bool("standby");
-    let (urls, is_learner) = (peer_urls(&urls)?, call.flags.bool("learner") || is_standby);
+    let role = match (call.flags.bool("standby"), call.flags.bool("learner")) {
+        (true, _) => MemberRole::Standby,
+        (false, true) => MemberRole::Learner,
+        (false, false) => MemberRole::Voter,
+    };
+    let wanted = MemberSpec { id: 0, name, peer_urls: typed_urls(&urls)?, role };
     let admin = ClusterAdmin::open(&mut call).await?;
-    let cluster = admin.inspect().await?;
-    let preflight = Preflight { cluster: &cluster, connection: &admin.connection };
-    let wanted = MemberSpec { id: 0, name, peer_urls: urls, is_learner, is_standby };
-    let waits = call.flags.bool("wait");
-    if let Some(existing) = preflight.check_add(&wanted).or_else(|why| fail(FAILED, why))? {
-        if existing.is_standby && !is_standby {
-            return fail(
-                FAILED,
-                format!("{} is a standby; `rusd switch` makes it a voter", wanted.name),
-            );
+    let mut is_confirmed = call.flags.bool("yes");
+    let (cluster, existing) = loop {
+        let cluster = admin.inspect().await?;
+        let existing = admin.preflight(&cluster).check_add(&wanted).map_err(refusal)?;
+        if existing.is_some() {
+            break (cluster, existing);
         }
-        stderr_escaped(format_args!(
-            "{} has already been added as member {:x}.",
-            wanted.name, existing.id
+        check_doubts(&call, &wanted.peer_urls, &admin.preflight(&cluster).staying(None))?;
+        let before = names(&cluster.listed_voters());
+        let gains = role.is_listed_as_voter().then(|| wanted.name.clone());
+        stderr_escaped(voters_change(
+            &before,
+            &Vec::from_iter(before.iter().cloned().chain(gains)),
         ));
-        return admin.wait_if_requested(&wanted, existing.id, waits).await;
-    }
-    let added = admin.add(&cluster, &wanted).await?;
-    admin.show(&wanted, &added, "Added", preflight.is_all_rusd());
-    admin.wait_if_requested(&wanted, added.id, waits).await
+        // The command's purpose is one more voter, and scripts rely on it. But beside standbys, a
+        // person may have forgotten --standby.
+        let has_standbys = cluster.members.iter().any(|it| it.member_role() == MemberRole::Standby);
+        let asks = has_standbys && role.is_listed_as_voter() && std::io::stdin().is_terminal();
+        if !asks || std::mem::replace(&mut is_confirmed, true) {
+            break (cluster, None);
+        }
+        stderr_escaped("A voter in the standbys' site would make a quorum depend on that site.");
+        crate::prompt::confirm(ADD_YES)?;
+    };
+    let target = Target::of(&admin.inspector, &cluster);
+    let id = match existing {
+        Some(MemberSpec { id, .. }) => {
+            stderr_escaped(format_args!(
+                "{} has already been added as member {id:x}.",
+                wanted.name
+            ));
+            id
+        }
+        None => {
+            let added = admin.add(&target, &cluster, &wanted).await?;
+            admin.show(&wanted, &added, "Added", admin.preflight(&cluster).is_all_rusd());
+            added.id
+        }
+    };
+    admin.wait_if_requested(&call, &target, &wanted, id).await
 }
 
 async fn run_replace(mut call: Invocation) -> Outcome {
@@ -163,41 +201,28 @@ async fn run_replace(mut call: Invocation) -> Outcome {
         &call.args,
         "expected the name or ID of the member to replace: rusd replace NAME",
     )?;
-    let flags = &call.flags;
-    let given = Some(flags.text("peer-urls"))
-        .filter(|urls| !urls.is_empty())
-        .map(|urls| peer_urls(&urls))
-        .transpose()?;
-    let down: Vec<String> =
-        flags.text("also-down").split(',').map(|name| name.trim().to_owned()).collect();
-    let (is_down, waits) = (flags.bool("is-down"), flags.bool("wait"));
+    let given = Some(call.flags.text("peer-urls")).filter(|urls| !urls.is_empty());
+    let given = given.map(|urls| typed_urls(&urls)).transpose()?;
+    let down = call.flags.text("also-down");
+    let down = Vec::from_iter(
+        down.split(',').map(str::trim).filter(|it| !it.is_empty()).map(String::from),
+    );
     let admin = ClusterAdmin::open(&mut call).await?;
-    let (cluster, former) = admin.confirm_dead(&arg, &down, is_down).await?;
-    let preflight = Preflight { cluster: &cluster, connection: &admin.connection };
-    let wanted = MemberSpec {
-        peer_urls: given.unwrap_or_else(|| former.peer_urls.clone()),
-        ..former.clone()
-    };
-    preflight
-        .check_urls_unused(&wanted.peer_urls, Some(&former))
-        .or_else(|why| fail(FAILED, why))?;
-    change::remove(&admin.client, former.id).await?;
+    let (cluster, former) = admin.confirm_dead(&arg, &down, call.flags.bool("is-down")).await?;
+    let preflight = admin.preflight(&cluster);
+    if let Some(urls) = &given {
+        let staying = preflight.staying(Some(former.id));
+        typed::check_unused(urls, &staying).map_err(refusal)?;
+        check_doubts(&call, urls, &staying)?;
+    }
+    let peer_urls = given.unwrap_or_else(|| former.peer_urls.clone());
+    let wanted = MemberSpec { peer_urls, ..former.clone() };
+    let voters = names(&cluster.listed_voters());
+    stderr_escaped(voters_change(&voters, &voters));
+    let target = Target::of(&admin.inspector, &cluster);
+    change::remove(&target, former.id).await?;
     // The cluster is now a member short, so print how to finish if this command is interrupted.
-    let learner = if wanted.is_standby {
-        " --standby"
-    } else if wanted.is_learner {
-        " --learner"
-    } else {
-        ""
-    };
-    let add_command = admin
-        .connection
-        .rusd(&format!(
-            "add {} --peer-urls={}{learner}",
-            shell_quote(&wanted.name),
-            shell_quote(wanted.peer_urls.join(","))
-        ))
-        .command;
+    let add_command = admin.add_command(&wanted, call.flags.bool("yes"));
     stderr_escaped(format_args!(
         "Removed {} (member {:x} at {}); adding it again. If this is interrupted, run: \
          `{add_command}`",
@@ -205,24 +230,22 @@ async fn run_replace(mut call: Invocation) -> Outcome {
         former.id,
         former.peer_urls.join(",")
     ));
-    let added = match admin.add(&cluster, &wanted).await {
-        Ok(added) => added,
-        Err(exit) => {
-            stderr_escaped(format_args!(
-                "{} was removed but not added again. Fix the error below, then run: \
-                 `{add_command}`",
-                wanted.name
-            ));
-            return Err(exit);
-        }
-    };
+    let added = admin.add(&target, &cluster, &wanted).await.or_else(|why| {
+        let name = &wanted.name;
+        fail(
+            FAILED,
+            format!(
+                "{name} was removed but not added again: {why}. Fix that, then run: `{add_command}`"
+            ),
+        )
+    })?;
     admin.show(
         &wanted,
         &added,
         &format!("Removed {:x} and added", former.id),
         preflight.is_all_rusd(),
     );
-    admin.wait_if_requested(&wanted, added.id, waits).await
+    admin.wait_if_requested(&call, &target, &wanted, added.id).await
 }
 
 /// `rusd add --wait=false`, without its instructions for the operator.
@@ -230,36 +253,90 @@ pub(crate) async fn add_quietly(
     mut call: Invocation,
     name: &str,
     urls: &str,
-    is_standby: bool,
+    role: MemberRole,
 ) -> Outcome {
-    let wanted = MemberSpec {
-        id: 0,
-        name: name.into(),
-        peer_urls: peer_urls(urls)?,
-        is_learner: is_standby,
-        is_standby,
-    };
+    let wanted = MemberSpec { id: 0, name: name.into(), peer_urls: typed_urls(urls)?, role };
     let admin = ClusterAdmin::open(&mut call).await?;
     let cluster = admin.inspect().await?;
-    let preflight = Preflight { cluster: &cluster, connection: &admin.connection };
-    if preflight.check_add(&wanted).or_else(|why| fail(FAILED, why))?.is_none() {
-        admin.add(&cluster, &wanted).await?;
+    if admin.preflight(&cluster).check_add(&wanted).map_err(refusal)?.is_none() {
+        admin.add(&Target::of(&admin.inspector, &cluster), &cluster, &wanted).await?;
     }
     Ok(())
 }
 
 /// `rusd replace --wait=false`, without its instructions for the operator.
 pub(crate) async fn replace_quietly(mut call: Invocation, name: &str, urls: &str) -> Outcome {
-    let peer_urls = peer_urls(urls)?;
+    let peer_urls = typed_urls(urls)?;
     let admin = ClusterAdmin::open(&mut call).await?;
     let (cluster, former) = admin.confirm_dead(name, &[], false).await?;
-    let preflight = Preflight { cluster: &cluster, connection: &admin.connection };
-    preflight.check_urls_unused(&peer_urls, Some(&former)).or_else(|why| fail(FAILED, why))?;
-    change::remove(&admin.client, former.id).await?;
-    let added = admin.add(&cluster, &MemberSpec { peer_urls, ..former }).await;
+    typed::check_unused(&peer_urls, &admin.preflight(&cluster).staying(Some(former.id)))
+        .map_err(refusal)?;
+    let target = Target::of(&admin.inspector, &cluster);
+    change::remove(&target, former.id).await?;
+    let added = admin.add(&target, &cluster, &MemberSpec { peer_urls, ..former }).await;
     added
         .map(drop)
         .or_else(|why| fail(FAILED, format!("it was removed but not added again: {why}")))
+}
+
+/// The cluster's part of `rusd rejoin --standby`: lists a stopped member as a new standby. Returns
+/// the endpoints that took the change, and the names of the voters.
+pub(crate) async fn rejoin_quietly(
+    mut call: Invocation,
+    (cluster_id, id): (u64, u64),
+    name: &str,
+    peer_urls: &[String],
+) -> Outcome<(Vec<String>, Vec<String>)> {
+    let role = MemberRole::Standby;
+    let wanted = MemberSpec { id, name: name.into(), peer_urls: peer_urls.into(), role };
+    let admin = ClusterAdmin::open(&mut call).await?;
+    let cluster = admin.inspect().await?;
+    let (removes, adds) =
+        admin.preflight(&cluster).check_rejoin(&wanted, cluster_id).map_err(refusal)?;
+    let target = Target::of(&admin.inspector, &cluster);
+    if removes {
+        change::remove(&target, id).await?;
+    }
+    if adds {
+        admin.add(&target, &cluster, &wanted).await?;
+    }
+    Ok((target.endpoints().into(), names(&cluster.listed_voters())))
+}
+
+/// The endpoints of the voters in the one incarnation that the operator's endpoints belong to.
+pub(crate) async fn serving_endpoints(mut call: Invocation) -> Outcome<Vec<String>> {
+    let admin = ClusterAdmin::open(&mut call).await?;
+    let cluster = admin.inspect().await?;
+    admin.preflight(&cluster).check_quorum().map_err(refusal)?;
+    Ok(Target::of(&admin.inspector, &cluster).endpoints().into())
+}
+
+/// A precondition does not hold, and nothing was changed.
+fn refusal(why: String) -> Exit {
+    Exit::Error(FAILED, why)
+}
+
+fn say(text: &str) {
+    stdout(format!("{}\n", escape_unprintable(text)).as_bytes());
+}
+
+/// Shows the voters before and after a command.
+fn voters_change(before: &[String], after: &[String]) -> String {
+    let list = |names: &[String]| if names.is_empty() { "none".into() } else { names.join(", ") };
+    format!("Voters now: {}. Voters afterwards: {}.", list(before), list(after))
+}
+
+fn typed_urls(urls: &str) -> Outcome<Vec<String>> {
+    let urls = peer_urls(urls)?;
+    typed::check_urls(&urls).map_err(refusal)?;
+    Ok(urls)
+}
+
+fn check_doubts(call: &Invocation, urls: &[String], members: &[&Member]) -> Outcome {
+    match typed::doubt(urls, members).filter(|_| !call.flags.bool("yes")) {
+        Some(doubt) => fail(FAILED, format!("{doubt}. If you mean that URL, add --yes")),
+        None => Ok(()),
+    }
 }
 
 /// Quotes a variable's value as etcdctl does, unless a shell would expand something in it.
@@ -280,20 +357,17 @@ fn single_arg(args: &[Arg], message: &str) -> Outcome<String> {
 }
 
 /// A member's identity and configuration, current or desired.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 struct MemberSpec {
     id: u64,
     name: String,
     peer_urls: Vec<String>,
-    is_learner: bool,
-    /// A standby is a learner too.
-    is_standby: bool,
+    role: MemberRole,
 }
 
-/// The connections used to inspect and reconfigure a cluster.
+/// What a command needs to inspect and reconfigure a cluster.
 struct ClusterAdmin {
     inspector: Inspector,
-    client: Client,
     /// Connection flags for suggested commands.
     connection: ConnectionArgs,
 }
@@ -305,18 +379,24 @@ impl ClusterAdmin {
         if settings.printer.format != Format::Simple {
             return settings.printer.format.unsupported();
         }
-        let client = quiet_client(&settings).await?;
-        Ok(Self { inspector: Inspector::new(settings, PROBE_TIMEOUT)?, client, connection })
+        Ok(Self { inspector: Inspector::new(settings, PROBE_TIMEOUT)?, connection })
+    }
+
+    fn preflight<'a>(&'a self, cluster: &'a Cluster) -> Preflight<'a> {
+        Preflight { cluster, connection: &self.connection }
     }
 
     /// Inspects the cluster, waiting for an election if the leader has just died.
     async fn inspect(&self) -> Outcome<Cluster> {
         let began = Instant::now();
         loop {
-            let cluster = inspect_cluster(&self.inspector).await?;
-            let may_elect =
-                Preflight { cluster: &cluster, connection: &self.connection }.may_elect();
-            if cluster.has_quorum || !may_elect || began.elapsed() > FAILURE_DETECTION_TIMEOUT {
+            let mut cluster = inspect_cluster(&self.inspector).await?;
+            if cluster.has_quorum {
+                return Ok(cluster);
+            }
+            consult(&self.inspector, &mut cluster).await;
+            if !self.preflight(&cluster).may_elect() || began.elapsed() > FAILURE_DETECTION_TIMEOUT
+            {
                 return Ok(cluster);
             }
             stderr_escaped("waiting for a leader");
@@ -334,9 +414,9 @@ impl ClusterAdmin {
         let began = Instant::now();
         loop {
             let cluster = self.inspect().await?;
-            let preflight = Preflight { cluster: &cluster, connection: &self.connection };
-            let former = preflight.check_replace(arg, down).or_else(|why| fail(FAILED, why))?;
-            match preflight.connected_with(&former, is_down).or_else(|why| fail(FAILED, why))? {
+            let preflight = self.preflight(&cluster);
+            let former = preflight.check_replace(arg, down).map_err(refusal)?;
+            match preflight.connected_with(&former, is_down).map_err(refusal)? {
                 peers if peers.is_empty() => return Ok((cluster, former)),
                 peers if began.elapsed() > FAILURE_DETECTION_TIMEOUT => {
                     let message = format!(
@@ -357,22 +437,42 @@ impl ClusterAdmin {
         }
     }
 
-    async fn add(&self, cluster: &Cluster, wanted: &MemberSpec) -> Outcome<Added> {
-        let auto_promotes = Preflight { cluster, connection: &self.connection }.is_all_rusd();
+    async fn add(
+        &self,
+        target: &Target<'_>,
+        cluster: &Cluster,
+        wanted: &MemberSpec,
+    ) -> Outcome<Added> {
         let before: Vec<u64> =
             cluster.members.iter().map(|member| member_spec(member).id).collect();
-        let is_learner = wanted.is_learner || !auto_promotes;
-        change::add(&self.client, &MemberSpec { is_learner, ..wanted.clone() }, &before).await
+        let begins_as_learner =
+            wanted.role.is_listed_as_voter() && !self.preflight(cluster).is_all_rusd();
+        let role = if begins_as_learner { MemberRole::Learner } else { wanted.role };
+        change::add(target, &MemberSpec { role, ..wanted.clone() }, &before).await
+    }
+
+    /// The `rusd add` that adds this member, or goes on waiting for it.
+    fn add_command(&self, wanted: &MemberSpec, is_confirmed: bool) -> String {
+        let role = match wanted.role {
+            MemberRole::Voter | MemberRole::PendingVoter => "",
+            MemberRole::Learner | MemberRole::Canary => " --learner",
+            MemberRole::Standby => " --standby",
+        };
+        let (name, urls) = (shell_quote(&wanted.name), shell_quote(wanted.peer_urls.join(",")));
+        let yes = if is_confirmed { " --yes" } else { "" };
+        self.connection.rusd(&format!("add {name} --peer-urls={urls}{role}{yes}")).command
     }
 
     /// Prints what was done, and what the operator must do on the member's host.
     fn show(&self, wanted: &MemberSpec, added: &Added, done: &str, is_all_rusd: bool) {
-        let MemberSpec { name, peer_urls, is_learner, .. } = wanted;
-        let kind = match (is_learner, is_all_rusd) {
-            _ if wanted.is_standby => "as a standby",
-            (true, _) => "as a learner",
-            (false, true) => "as a voter once it has caught up",
-            (false, false) => "as a learner until it has caught up",
+        let MemberSpec { name, peer_urls, role, .. } = wanted;
+        let kind = match role {
+            MemberRole::Standby => "as a standby",
+            MemberRole::Learner | MemberRole::Canary => "as a learner",
+            MemberRole::Voter | MemberRole::PendingVoter => match is_all_rusd {
+                true => "as a voter once it has caught up",
+                false => "as a learner until it has caught up",
+            },
         };
         let mut text = OutputBuffer::default();
         let shown = escape_unprintable(name);
@@ -387,19 +487,24 @@ impl ClusterAdmin {
     }
 
     /// Waits until the member has caught up and has its role, unless `--wait=false`.
-    async fn wait_if_requested(&self, wanted: &MemberSpec, id: u64, waits: bool) -> Outcome {
-        let waiter = CatchUpWaiter {
-            inspector: &self.inspector,
-            client: &self.client,
-            name: &wanted.name,
-            id,
-            is_learner: wanted.is_learner,
-            is_standby: wanted.is_standby,
+    async fn wait_if_requested(
+        &self,
+        call: &Invocation,
+        target: &Target<'_>,
+        wanted: &MemberSpec,
+        id: u64,
+    ) -> Outcome {
+        let role = match wanted.role {
+            MemberRole::PendingVoter => MemberRole::Voter,
+            role => role,
         };
-        if waits {
-            return waiter.wait().await;
+        let waiter =
+            CatchUpWaiter { inspector: &self.inspector, target, name: &wanted.name, id, role };
+        if call.flags.bool("wait") {
+            let resume = self.add_command(wanted, false);
+            return waiter.wait(call.flags.duration("wait-timeout"), &resume).await;
         }
-        if !wanted.is_learner && waiter.is_learner_now().await {
+        if role.has_vote() && waiter.is_learner_now().await {
             let promote = self.connection.ctl(&format!("member promote {id:x}")).command;
             stderr_escaped(format_args!(
                 "When {} has caught up, promote it: `{promote}`",
@@ -416,7 +521,6 @@ fn member_spec(member: &Member) -> MemberSpec {
         id: u64::from_str_radix(&member.id, 16).unwrap_or_default(),
         name: member.name.clone(),
         peer_urls: member.peer_urls.clone(),
-        is_learner: !member.is_voter,
-        is_standby: member.is_standby,
+        role: member.member_role(),
     }
 }

@@ -5,10 +5,11 @@
 //! different: the member is not dead, several are down, or quorum is already lost. Each error names
 //! the remedy.
 
-use super::change::{are_same, overlap};
-use super::{MemberSpec, member_spec};
-use crate::status::{Cluster, ConnectionArgs, Member, Role};
+use super::change::are_same;
+use super::{MemberSpec, member_spec, typed};
+use crate::status::{Cluster, ConnectionArgs, Member, MemberRole, Role, why_unlisted};
 use rusd_gocompat::shell_quote;
+use rusd_health::{CheckContext, Quorum, names};
 
 /// The members add no more than this.
 const STANDBYS_MAX: usize = 3;
@@ -22,7 +23,7 @@ pub(super) struct Preflight<'a> {
 
 impl Preflight<'_> {
     fn voters(&self) -> impl Iterator<Item = &Member> {
-        self.cluster.members.iter().filter(|member| member.is_voter)
+        self.cluster.listed_voters().into_iter()
     }
 
     /// Whether all reachable members are rusd, which promotes a pending voter automatically.
@@ -37,9 +38,7 @@ impl Preflight<'_> {
         self.check_quorum()?;
         let members = &self.cluster.members;
         let is_target = |member: &&Member| {
-            member.name == target
-                || member.id.eq_ignore_ascii_case(target)
-                || member.peer_urls.iter().any(|url| url == target)
+            has_name(member, target) || member.peer_urls.iter().any(|url| url == target)
         };
         let member = match members.iter().filter(is_target).collect::<Vec<_>>()[..] {
             [member] => member,
@@ -64,49 +63,73 @@ impl Preflight<'_> {
                 member.name
             ));
         }
-        if member.is_reachable() {
-            return Err(format!(
-                "{} is still running{}. Stop it before replacing it",
-                member.name,
-                member
-                    .endpoint
-                    .as_ref()
-                    .map(|endpoint| format!(" at {endpoint}"))
-                    .unwrap_or_default()
-            ));
+        self.check_stopped(member)?;
+        if let Some(unknown) = down.iter().find(|name| members.iter().all(|it| !has_name(it, name)))
+        {
+            return Err(format!("--also-down: there is no member {unknown:?}"));
         }
-        if member.is_standby {
-            // A switch may leave more standbys than can be added.
-            if self.cluster.members.iter().filter(|it| it.is_standby).count() > STANDBYS_MAX {
-                return Err("the cluster has three standbys besides this one, so no replacement \
-                    could be added. To remove it, use `etcdctl member remove`"
-                    .into());
+        match member.member_role() {
+            MemberRole::Standby => self.check_standby_slot(Some(member))?,
+            role @ (MemberRole::Voter
+            | MemberRole::PendingVoter
+            | MemberRole::Learner
+            | MemberRole::Canary) => {
+                self.check_others_up(member, down)?;
+                let voters = self.voters().count() - usize::from(role.is_listed_as_voter());
+                self.check_quorum_after_add(voters, &member.name)?;
+                self.check_learner_slot(Some(member))?;
             }
-            return Ok(member_spec(member));
         }
-        self.check_others_up(member, down)?;
-        let voters = self.voters().count() - usize::from(member.is_voter);
-        self.check_quorum_after_add(voters, &member.name)?;
-        self.check_learner_slot(Some(member))?;
         Ok(member_spec(member))
+    }
+
+    /// Checks that a member serves no clients, in this incarnation or in another.
+    fn check_stopped(&self, member: &Member) -> Result<(), String> {
+        let outside = self.cluster.outsiders.iter().filter(|it| it.id == member.id);
+        let Some(running) = std::iter::once(member).chain(outside).find(|it| it.is_reachable())
+        else {
+            return Ok(());
+        };
+        let at = running.endpoint.as_ref().map(|url| format!(" at {url}")).unwrap_or_default();
+        Err(format!("{} is still running{at}. Stop it before replacing it", member.name))
     }
 
     /// Returns the member if it has already been added. The error explains why it cannot be.
     pub fn check_add(&self, wanted: &MemberSpec) -> Result<Option<MemberSpec>, String> {
         self.check_quorum()?;
-        let is_same = |member: &&Member| {
+        self.check_add_without(wanted, None)
+    }
+
+    /// Like [`Self::check_add`], as if `leaving` were removed.
+    fn check_add_without(
+        &self,
+        wanted: &MemberSpec,
+        leaving: Option<&Member>,
+    ) -> Result<Option<MemberSpec>, String> {
+        let staying = self.staying(leaving.map(|it| member_spec(it).id));
+        let is_same = |member: &&&Member| {
             are_same(&member.peer_urls, &wanted.peer_urls)
-                && (member.role == Role::Unstarted || member.name == wanted.name)
+                && (member.name == wanted.name || is_unjoined(member))
         };
-        if let Some(existing) = self.cluster.members.iter().find(is_same) {
-            if wanted.is_standby && !existing.is_standby {
-                return Err(format!("{} is a member already, and no standby", existing.name));
-            }
-            return Ok(Some(member_spec(existing)));
+        if let Some(existing) = staying.iter().find(is_same) {
+            use MemberRole::{Canary, Learner, PendingVoter, Standby, Voter};
+            let (name, role) = (&existing.name, existing.member_role());
+            return match (role, wanted.role) {
+                // On etcd, a new voter begins as a learner.
+                (Voter | PendingVoter | Learner, Voter | PendingVoter)
+                | (Learner | Canary, Learner | Canary)
+                | (Standby, Standby) => Ok(Some(member_spec(existing))),
+                (Standby, Voter | PendingVoter | Learner | Canary) => {
+                    Err(format!("{name} is a standby; `rusd switch` makes it a voter"))
+                }
+                (Voter | PendingVoter | Learner | Canary, _) => Err(format!(
+                    "{name} is a member already, and no {} but a {}",
+                    wanted.role.name(),
+                    role.name()
+                )),
+            };
         }
-        if let Some(existing) =
-            self.cluster.members.iter().find(|member| member.name == wanted.name)
-        {
+        if let Some(existing) = staying.iter().find(|member| has_name(member, &wanted.name)) {
             let replace =
                 self.connection.rusd(&format!("replace {}", shell_quote(&wanted.name))).command;
             return Err(format!(
@@ -116,33 +139,79 @@ impl Preflight<'_> {
                 existing.peer_urls.join(",")
             ));
         }
-        self.check_urls_unused(&wanted.peer_urls, None)?;
-        if wanted.is_standby {
-            return Ok(None);
+        typed::check_unused(&wanted.peer_urls, &staying)?;
+        match wanted.role {
+            MemberRole::Standby => self.check_standby_slot(leaving)?,
+            MemberRole::Voter
+            | MemberRole::PendingVoter
+            | MemberRole::Learner
+            | MemberRole::Canary => {
+                self.check_quorum_after_add(self.voters().count(), &wanted.name)?;
+                self.check_learner_slot(None)?;
+            }
         }
-        self.check_quorum_after_add(self.voters().count(), &wanted.name)?;
-        self.check_learner_slot(None)?;
         Ok(None)
     }
 
-    /// Checks that no member except `leaving` uses these URLs. The cluster checks this too, but
-    /// only after the old member has been removed.
-    pub fn check_urls_unused(
+    /// Checks that a stopped member of cluster `cluster_id` can come back as the standby `wanted`,
+    /// whose ID is its old one. Returns whether it must be removed, and whether it must be added.
+    pub fn check_rejoin(
         &self,
-        peer_urls: &[String],
-        leaving: Option<&MemberSpec>,
-    ) -> Result<(), String> {
-        let leaving = leaving.map(|leaving| format!("{:x}", leaving.id));
-        let mut staying =
-            self.cluster.members.iter().filter(|member| leaving.as_ref() != Some(&member.id));
-        match staying.find(|member| overlap(&member.peer_urls, peer_urls)) {
-            None => Ok(()),
-            Some(existing) => Err(format!(
-                "peer URL conflict: {} already uses {}; give the new member different URLs",
-                existing.name,
-                existing.peer_urls.join(",")
-            )),
+        wanted: &MemberSpec,
+        cluster_id: u64,
+    ) -> Result<(bool, bool), String> {
+        self.check_quorum()?;
+        let at =
+            Vec::from_iter(self.endpoints().filter_map(|it| it.endpoint.as_deref())).join(", ");
+        if self.cluster.id != Some(cluster_id) {
+            return Err(format!("the endpoints belong to another cluster: {at}"));
         }
+        let former = self.cluster.members.iter().find(|it| member_spec(it).id == wanted.id);
+        if let Some(former) = former {
+            if former.member_role() != MemberRole::Standby {
+                let argument = shell_quote(self.cluster.argument(former));
+                return Err(format!(
+                    "the cluster at {at} still lists this member as a {}; --endpoints must name \
+                     the promoted site. If that is the cluster to keep, use `{}`",
+                    former.member_role().name(),
+                    self.connection.rusd(&format!("replace {argument}")).command
+                ));
+            }
+            self.check_stopped(former)?;
+        }
+        let existing = self.check_add_without(wanted, former)?;
+        if let Some(joined) = existing.as_ref().filter(|it| !self.is_unjoined(it.id)) {
+            return Err(format!("{} has rejoined already, from another data dir", joined.name));
+        }
+        Ok((former.is_some(), existing.is_none()))
+    }
+
+    fn is_unjoined(&self, id: u64) -> bool {
+        self.cluster.members.iter().any(|it| member_spec(it).id == id && is_unjoined(it))
+    }
+
+    /// The members that respond at the operator's endpoints.
+    fn endpoints(&self) -> impl Iterator<Item = &Member> {
+        self.cluster.members.iter().filter(|it| it.is_endpoint && it.is_running())
+    }
+
+    /// All members but one.
+    pub fn staying(&self, leaving: Option<u64>) -> Vec<&Member> {
+        self.cluster.members.iter().filter(|it| Some(member_spec(it).id) != leaving).collect()
+    }
+
+    /// A switch may leave more standbys than can be added.
+    fn check_standby_slot(&self, leaving: Option<&Member>) -> Result<(), String> {
+        let mut others = self.staying(leaving.map(|it| member_spec(it).id));
+        others.retain(|member| member.member_role() == MemberRole::Standby);
+        if others.len() < STANDBYS_MAX {
+            return Ok(());
+        }
+        Err(format!(
+            "the cluster has three standbys or more besides this one, so no other can be added: \
+             {}. To remove one, use `etcdctl member remove`",
+            names(&others).join(", ")
+        ))
     }
 
     /// Returns the members connected to `former`. Only their metrics show this, and with
@@ -171,55 +240,69 @@ impl Preflight<'_> {
             .collect())
     }
 
-    /// Whether enough voters are reachable to elect a leader.
+    /// Whether enough voters run to elect a leader.
     pub fn may_elect(&self) -> bool {
-        self.cluster.is_listed
-            && self.voters().filter(|member| member.is_reachable()).count()
-                > self.voters().count() / 2
+        let Quorum { running, needed, .. } = self.cluster.quorum();
+        self.cluster.is_listed && running >= needed
     }
 
-    pub fn check_quorum(&self) -> Result<(), String> {
+    /// What `rusd status` says about the missing quorum, with its steps.
+    pub fn diagnosis(&self) -> Option<String> {
+        let context =
+            CheckContext { cluster: self.cluster, connection: self.connection, now_secs: 0 };
+        context.quorum_loss().first().map(|finding| finding.with_steps())
+    }
+
+    /// Checks that the endpoints mean one cluster, and that its member list is known.
+    pub fn check_endpoints(&self) -> Result<(), String> {
         let status = self.connection.rusd("status").command;
-        // The change could reach either cluster.
+        // The change could be meant for either cluster.
         if let Some(foreign) = self.cluster.foreign.first() {
             return Err(format!(
-                "the endpoints belong to different clusters: {} {}; run `{status}` for details",
+                "the endpoints belong to different clusters: {} {}. Name only those of one with \
+                 --endpoints; `{status}` has the details",
                 foreign.endpoint, foreign.why
             ));
         }
-        if !self.cluster.is_listed {
-            return Err(format!(
-                "no endpoint returned the member list; run `{status}` for details"
-            ));
-        }
-        if self.cluster.has_quorum {
+        if self.cluster.is_listed {
             return Ok(());
         }
-        if self.may_elect() {
-            return Err(format!(
-                "members are reachable but cannot reach consensus, so membership cannot change; \
-                 run `{status}` for details"
-            ));
+        Err(format!("{}; run `{status}` for details", why_unlisted(self.cluster)))
+    }
+
+    /// Checks that the endpoints belong to one cluster, which can change its membership.
+    pub fn check_quorum(&self) -> Result<(), String> {
+        self.check_endpoints()?;
+        if !self.cluster.has_quorum {
+            let status =
+                || format!("Run `{}` for details.", self.connection.rusd("status").command);
+            let why = self.diagnosis().unwrap_or_else(status);
+            return Err(format!("membership cannot change without a quorum. {why}"));
         }
-        let (up, all) =
-            (self.voters().filter(|member| member.is_reachable()).count(), self.voters().count());
-        Err(format!(
-            "quorum lost: {up} of {all} voters reachable, {} needed, so membership cannot \
-             change. Start the members that are down; `{status}` lists them. Only if they are \
-             permanently lost, start one survivor with --force-new-cluster, once",
-            all / 2 + 1
-        ))
+        match self.cluster.outsiders.iter().find(|it| it.is_endpoint) {
+            Some(left) if self.endpoints().next().is_none() => {
+                let serving = Vec::from_iter(self.voters().filter(|it| it.is_reachable()));
+                Err(format!(
+                    "{} at {} has left its voters, which still serve. See `{}`",
+                    left.name,
+                    left.endpoint.as_deref().unwrap_or_default(),
+                    self.connection.rusd_at(&serving, "status").command
+                ))
+            }
+            _ => Ok(()),
+        }
     }
 
     /// Members are replaced one at a time. Others that are down may only need a restart.
     fn check_others_up(&self, dead: &Member, down: &[String]) -> Result<(), String> {
         let others = self.cluster.members.iter().filter(|member| {
-            member.role == Role::Down && member.id != dead.id && !member.is_standby
+            !member.is_reachable()
+                && member.role != Role::Unstarted
+                && member.id != dead.id
+                && member.member_role().may_be_awaited()
+                && !down.iter().any(|known| has_name(member, known))
         });
-        let others: Vec<&str> = others
-            .map(|member| &member.name[..])
-            .filter(|name| !down.iter().any(|known| known == name))
-            .collect();
+        let others: Vec<&str> = others.map(|member| &member.name[..]).collect();
         if others.is_empty() {
             return Ok(());
         }
@@ -230,7 +313,13 @@ impl Preflight<'_> {
             .rusd(&format!(
                 "replace {} --also-down={}",
                 shell_quote(dead),
-                shell_quote(others.join(","))
+                shell_quote(
+                    down.iter()
+                        .map(String::as_str)
+                        .chain(others.clone())
+                        .collect::<Vec<_>>()
+                        .join(",")
+                )
             ))
             .command;
         Err(format!(
@@ -261,7 +350,10 @@ impl Preflight<'_> {
 
     /// etcd allows one learner at a time, and a new member starts as one there.
     fn check_learner_slot(&self, leaving: Option<&Member>) -> Result<(), String> {
-        let mut learners = self.cluster.members.iter().filter(|it| !it.is_voter && !it.is_standby);
+        let mut learners = self.cluster.members.iter().filter(|it| match it.member_role() {
+            MemberRole::Learner | MemberRole::Canary => true,
+            MemberRole::Voter | MemberRole::PendingVoter | MemberRole::Standby => false,
+        });
         let other = learners.find(|member| leaving.is_none_or(|leaving| leaving.id != member.id));
         match other.filter(|_| !self.is_all_rusd()) {
             None => Ok(()),
@@ -278,9 +370,21 @@ impl Preflight<'_> {
     }
 }
 
+/// Whether a word on the command line is this member's name or ID.
+pub(super) fn has_name(member: &Member, word: &str) -> bool {
+    member.name == word || member.id.eq_ignore_ascii_case(word)
+}
+
+/// Whether it was added, and has not published its name and client URLs yet.
+fn is_unjoined(member: &Member) -> bool {
+    member.role == Role::Unstarted
+        || (member.role == Role::Unready && member.client_urls.is_empty())
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+    use rusd_health::ListedRole;
 
     const NAMES: [&str; 5] = ["a", "b", "c", "d", "e"];
 
@@ -289,7 +393,7 @@ mod tests {
             name: name.into(),
             id: format!("{name}1"),
             role,
-            is_voter: role != Role::Learner,
+            listed: ListedRole(MemberRole::from_flags(role == Role::Learner, false, false)),
             peer_urls: vec![format!("http://{name}:2380")],
             endpoint: Some(format!("http://{name}:2379")),
             program: (role != Role::Down).then_some("rusd"),
@@ -322,8 +426,8 @@ mod tests {
     }
 
     fn check_add(cluster: &Cluster, name: &str, url: &str) -> Result<Option<u64>, String> {
-        let wanted =
-            MemberSpec { name: name.into(), peer_urls: vec![url.into()], ..MemberSpec::default() };
+        let (name, peer_urls) = (name.into(), vec![url.into()]);
+        let wanted = MemberSpec { id: 0, name, peer_urls, role: MemberRole::Voter };
         Preflight { cluster, connection: &ConnectionArgs::default() }
             .check_add(&wanted)
             .map(|existing| existing.map(|existing| existing.id))
@@ -373,12 +477,15 @@ mod tests {
         let former = preflight.check_replace("c", &[]).expect("it is dead");
         let urls = |text: &str| text.split(',').map(str::to_owned).collect::<Vec<_>>();
         for taken in ["http://b:2380", "http://new:2380,http://b:2380/"] {
-            let message =
-                preflight.check_urls_unused(&urls(taken), Some(&former)).expect_err("b has it");
+            let message = typed::check_unused(&urls(taken), &preflight.staying(Some(former.id)))
+                .expect_err("b has it");
             assert!(message.contains("b already uses http://b:2380"), "{message}");
         }
         assert_eq!(
-            preflight.check_urls_unused(&urls("http://c:2380,http://new:2380"), Some(&former)),
+            typed::check_unused(
+                &urls("http://c:2380,http://new:2380"),
+                &preflight.staying(Some(former.id))
+            ),
             Ok(())
         );
         assert!(
@@ -410,7 +517,7 @@ mod tests {
     #[test]
     fn member_is_not_removed_if_it_cannot_be_added_again() {
         let mut cluster = cluster(4, &["c", "d"]);
-        cluster.members[3].is_voter = false;
+        cluster.members[3].listed.0 = MemberRole::Learner;
         cluster.has_quorum = true;
         let message = check_replace(&cluster, "d", &["c"]).expect_err("it is refused");
         assert!(message.contains("2 reachable, 3 needed. Start or replace c first"), "{message}");

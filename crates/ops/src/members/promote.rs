@@ -1,22 +1,30 @@
 //! `rusd promote`: makes the standbys a cluster of their own.
 //!
-//! Each round reads the standbys' states, and takes the step that follows from them. So the
-//! command can be repeated at any point, also beside another one. Safety does not depend on it,
-//! because the members check each step themselves.
+//! It first observes the cluster as `rusd status` does, and chooses the standbys. Each round then
+//! reads their states, and takes the step that follows from them. So the command can be repeated at
+//! any point, also beside another one. Safety does not depend on it, because the members check each
+//! step themselves.
 
-use super::change::{is_transient, set_role};
-use crate::status::{Inspector, PROBE_TIMEOUT};
-use futures::future::{join_all, select_ok, try_join_all};
+use super::change::{is_transient, record_switch, set_role};
+use super::preflight::{Preflight, has_name};
+use super::target::Target;
+use super::{ADD_YES, FAILURE_DETECTION_TIMEOUT, YES, member_spec, refusal, say, voters_change};
+use crate::prompt::confirm;
+use crate::status::{
+    Cluster, ConnectionArgs, Inspector, Member, MemberRole, connection_args, consult,
+    inspect_cluster,
+};
+use futures::future::try_join_all;
 use rusd_client::pb::sites::{
-    BeginRequest, BeginResponse, DescribeRequest, DescribeResponse, LeaveRequest, SiteMember,
+    BeginRequest, BeginResponse, DescribeRequest, DescribeResponse, LeaveRequest,
 };
 use rusd_ctl::Invocation;
 use rusd_ctl::args::{Command, DEFAULT_COMMAND, Flag, FlagKind};
-use rusd_ctl::client::{Client, RpcError, method};
+use rusd_ctl::client::{Client, NO_RESPONSE, RpcError, method};
 use rusd_ctl::exit::{FAILED, Outcome, fail};
 use rusd_ctl::native::USAGE_ERROR;
-use rusd_ctl::print::stdout;
-use rusd_gocompat::{escape_unprintable, format_duration, shell_quote};
+use rusd_gocompat::{format_duration, shell_quote};
+use rusd_health::{Copies, names};
 use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout};
 use tonic::Code;
@@ -31,7 +39,7 @@ pub(super) static PROMOTE: Command = Command {
     flags: &[
         Flag::new("without", FlagKind::List, "", "Names of standbys that are lost too"),
         Flag::new("bump-revision", FlagKind::Int, "1000000000", "What is added to the revision"),
-        Flag::bool("yes", "Do not prompt for confirmation"),
+        YES,
         Flag::bool("dry-run", "Only print what each standby has"),
     ],
     ..DEFAULT_COMMAND
@@ -39,133 +47,219 @@ pub(super) static PROMOTE: Command = Command {
 
 /// The members accept no more.
 const BUMP_MAX: i64 = 1 << 40;
+/// Most endpoints belong to the lost site, so the first look at the cluster is short.
+const FIRST_PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 const DESCRIBE_TIMEOUT: Duration = Duration::from_secs(5);
-/// For endpoints that are no known standby. Most of them belong to the lost site.
-const ENDPOINTS_TIMEOUT: Duration = Duration::from_secs(1);
+/// A standby pings its voters before it says whether it could leave them.
+const CHECK_TIMEOUT: Duration = Duration::from_secs(15);
 /// A step includes applying the rest of the log.
 const STEP_TIMEOUT: Duration = Duration::from_secs(60);
-const ROUNDS_MAX: u32 = 50;
+/// How long failed rounds are repeated.
+const ROUNDS_TIMEOUT: Duration = Duration::from_secs(15);
+/// A promotion has two steps. It takes more only if another command undoes them.
+const STEPS_MAX: u32 = 8;
 const RETRY_DELAY: Duration = Duration::from_millis(200);
 
-/// A member that has responded.
-struct Host {
+/// What is left to do.
+enum Work<'a> {
+    /// These standbys become a cluster.
+    Promote(Vec<&'a Member>),
+    /// The cluster has begun with these members, of which some may lack their votes.
+    Finish(Vec<&'a Member>),
+}
+
+/// Why nothing is done.
+struct Obstacle {
+    text: String,
+    /// Whether it ends by itself, as a member's start does.
+    is_brief: bool,
+}
+
+impl From<String> for Obstacle {
+    fn from(text: String) -> Self {
+        Self { text, is_brief: false }
+    }
+}
+
+fn is_among(member: &Member, words: &[String]) -> bool {
+    words.iter().any(|word| has_name(member, word))
+}
+
+/// Checks every precondition that shows from here, and chooses the members.
+fn choose<'a>(preflight: &Preflight<'a>, without: &[String]) -> Result<Work<'a>, Obstacle> {
+    let cluster = preflight.cluster;
+    preflight.check_endpoints()?;
+    let copies = Copies::of(cluster);
+    let mut standbys = copies.standbys();
+    let names_standby = standbys.iter().any(|member| member.is_endpoint);
+    let awaiting = cluster.awaiting_votes();
+    if let Some(promoted) = cluster.promoted()
+        && preflight.may_elect()
+        && (!awaiting.is_empty() || !names_standby)
+    {
+        preflight.check_quorum().map_err(|text| Obstacle { text, is_brief: true })?;
+        let due = Vec::from_iter(awaiting.into_iter().filter(|it| !is_among(it, without)));
+        check_present(&due, "cannot get its vote")?;
+        return Ok(Work::Finish(promoted));
+    }
+    let diagnosis = || preflight.diagnosis().map(|text| format!(". {text}")).unwrap_or_default();
+    if !names_standby {
+        let given = cluster.members.iter().chain(&cluster.outsiders).filter(|it| it.is_endpoint);
+        let each = Vec::from_iter(given.filter_map(|it| {
+            let what =
+                it.error.clone().unwrap_or_else(|| format!("it is a {}", it.member_role().name()));
+            Some(format!("{} at {}: {what}", it.name, it.endpoint.as_ref()?))
+        }));
+        let text =
+            format!("--endpoints must name a standby that can be promoted ({})", each.join("; "));
+        return Err((text + &diagnosis()).into());
+    }
+    let expected = [standbys.clone(), copies.left_out(&standbys)].concat();
+    if let Some(unknown) = without.iter().find(|word| expected.iter().all(|it| !has_name(it, word)))
+    {
+        // One that has never started has nothing, and is left out anyway.
+        let is_it = |it: &Member| has_name(it, unknown) && it.member_role() == MemberRole::Standby;
+        if !cluster.members.iter().any(is_it) {
+            let all = names(&expected).join(", ");
+            return Err(
+                format!("--without: there is no standby {unknown:?}; they are {all}").into()
+            );
+        }
+    }
+    standbys.retain(|member| !is_among(member, without));
+    if standbys.is_empty() {
+        return Err(String::from("--without leaves no standby to promote").into());
+    }
+    if let Some(rival) = cluster.rivals().into_iter().find(|it| !is_among(it, without)) {
+        let status = preflight.connection.rusd_at(&[rival], "status").command;
+        let text =
+            format!("{} runs in another incarnation of this cluster; see `{status}`", rival.name);
+        // Another command may be promoting the same standbys, and have got further there.
+        let together = rival.view.iter().flat_map(|it| &it.promotion).flat_map(|it| &it.ids);
+        let is_brief = together.into_iter().any(|id| standbys.iter().any(|it| it.id == *id));
+        return Err(Obstacle { text, is_brief });
+    }
+    let mut left_out = copies.left_out(&standbys);
+    left_out.retain(|member| !is_among(member, without));
+    let runs = |member: &&&Member| copies.members().iter().any(|it| it.id == member.id);
+    if let Some(unfit) = left_out.iter().find(runs) {
+        let text = format!("{} runs, but cannot be promoted with the others", unfit.name);
+        return Err(Obstacle { text: text + &diagnosis(), is_brief: !unfit.is_reachable() });
+    }
+    check_present(&[left_out, standbys.clone()].concat(), "may have the newest writes")?;
+    standbys.sort_by_key(|member| member_spec(member).id);
+    Ok(Work::Promote(standbys))
+}
+
+/// Checks that these members respond. Only one that does not run may be left out.
+fn check_present(members: &[&Member], consequence: &str) -> Result<(), Obstacle> {
+    let why = |member: &Member| {
+        let at = member.endpoint.as_ref().map(|url| format!("{url}: ")).unwrap_or_default();
+        format!("{at}{}", member.error.as_deref().unwrap_or_default())
+    };
+    if let Some(starting) = members.iter().find(|it| it.is_running() && !it.is_reachable()) {
+        let (name, why) = (&starting.name, why(starting));
+        let text =
+            format!("{name} runs, but does not serve ({why}). Repeat the command once it does");
+        return Err(Obstacle { text, is_brief: true });
+    }
+    let lost = members.iter().filter(|member| !member.is_running()).map(|member| {
+        format!(
+            "{} does not respond ({}), and {consequence}. If it is lost too, add --without={}",
+            member.name,
+            why(member),
+            shell_quote(&member.name)
+        )
+    });
+    let lost = Vec::from_iter(lost);
+    if lost.is_empty() { Ok(()) } else { Err(lost.join("\n").into()) }
+}
+
+/// One of the chosen standbys.
+struct Host<'a> {
+    member: &'a Member,
     client: Client,
     state: DescribeResponse,
 }
 
-impl Host {
-    /// The first of these URLs whose member `fits`.
-    async fn find(
-        inspector: &Inspector,
-        urls: &[String],
-        fits: impl Fn(&Self) -> bool,
-    ) -> Result<Self, String> {
-        let problems = std::cell::RefCell::new(Vec::new());
-        let ask = async |url: &String| {
-            let asked = async {
-                let client = inspector.client(url).await?;
-                let state =
-                    client.call(method::DESCRIBE_SITES, DescribeRequest::default(), None).await?;
-                Ok::<_, RpcError>(Self { client, state })
-            };
-            let problem = match timeout(DESCRIBE_TIMEOUT, asked).await {
-                Ok(Ok(host)) if fits(&host) => return Ok(host),
-                Ok(Ok(host)) => format!("this is {}", host.name()),
-                Ok(Err(error)) => error.reason(),
-                Err(_) => "no response".into(),
-            };
-            problems.borrow_mut().push(format!("{url}: {problem}"));
-            Err(())
-        };
-        let found =
-            select_ok(urls.iter().map(|url| Box::pin(ask(url)))).await.map(|(host, _)| host);
-        found.map_err(|()| problems.borrow().join("; "))
+impl<'a> Host<'a> {
+    async fn connect(inspector: &Inspector, member: &'a Member) -> Result<Self, RpcError> {
+        let login = timeout(DESCRIBE_TIMEOUT, inspector.client(endpoint(member))).await;
+        let client = login.unwrap_or_else(|_| Err(RpcError::timed_out(NO_RESPONSE.into())));
+        let client = client.map_err(|error| named(member, error))?;
+        Ok(Self { member, client, state: DescribeResponse::default() })
     }
 
-    fn record(&self) -> Option<&SiteMember> {
-        self.state.members.iter().find(|member| member.id == self.state.member_id)
+    async fn refresh(&mut self) -> Result<(), RpcError> {
+        let deadline = Some(Instant::now() + DESCRIBE_TIMEOUT);
+        let state = self.client.call(method::DESCRIBE_SITES, DescribeRequest::default(), deadline);
+        self.state = state.await.map_err(|error| named(self.member, error))?;
+        if self.state.member_id == member_spec(self.member).id {
+            return Ok(());
+        }
+        Err(named(self.member, RpcError::new(Code::FailedPrecondition, "another member responds")))
     }
 
-    fn name(&self) -> &str {
-        self.record().map_or("", |member| &member.name)
+    /// Whether it is a voter of a promoted site that serves, and that has these standbys.
+    fn has_begun(&self, ids: &[u64]) -> bool {
+        let DescribeResponse { members, member_id, leader_id, ballot, .. } = &self.state;
+        let voters = Vec::from_iter(members.iter().filter(|it| it.is_voter).map(|it| it.id));
+        *leader_id != 0
+            && voters.contains(member_id)
+            && voters.iter().all(|id| ids.contains(id))
+            && ballot.as_ref().is_some_and(|ballot| ballot.ids == ids)
     }
 
-    /// Whether the two have left their voters together.
-    fn has_left_with(&self, member: &SiteMember) -> bool {
-        self.state.ballot.as_ref().is_some_and(|ballot| ballot.ids.contains(&member.id))
-    }
-
-    /// Whether it is a voter of a promoted site that serves. Only the others' votes may be missing.
-    fn is_promoted(&self) -> bool {
-        self.state.leader_id != 0
-            && self.record().is_some_and(|member| member.is_voter)
-            && self.state.members.iter().all(|it| !it.is_voter || self.has_left_with(it))
-    }
-
-    fn named(&self, error: RpcError) -> RpcError {
-        RpcError { text: format!("{}: {}", self.name(), error.reason()), ..error }
-    }
-
+    /// With the incarnation 0, this only checks whether it could leave.
     async fn leave(&self, ids: &[u64], new_incarnation: u64) -> Result<(), RpcError> {
         let old_incarnation = self.state.incarnation;
         let request = LeaveRequest { ids: ids.into(), old_incarnation, new_incarnation };
-        let left =
-            self.client.call(method::LEAVE_VOTERS, request, Some(Instant::now() + STEP_TIMEOUT));
-        left.await.map_err(|error| self.named(error))
+        let limit = if new_incarnation == 0 { CHECK_TIMEOUT } else { STEP_TIMEOUT };
+        let left = self.client.call(method::LEAVE_VOTERS, request, Some(Instant::now() + limit));
+        left.await.map_err(|error| named(self.member, error))
     }
 }
 
-fn say(text: &str) {
-    stdout(format!("{}\n", escape_unprintable(text)).as_bytes());
+fn endpoint(member: &Member) -> &str {
+    member.endpoint.as_deref().unwrap_or_default()
 }
 
-/// Returns the standbys in the order of their IDs, or else one host that is promoted already.
-async fn survey(inspector: &Inspector, without: &[String]) -> Outcome<Vec<Host>> {
-    let is_second =
-        |host: &Host| host.state.ballot.is_some() || host.record().is_some_and(|it| it.is_standby);
-    let first = Host::find(inspector, inspector.endpoints(), is_second).await;
-    let mut first =
-        first.or_else(|why| fail(FAILED, format!("--endpoints must name a standby ({why})")))?;
-    while !first.is_promoted() {
-        let members = first.state.members.iter().filter(|it| {
-            (it.is_standby || first.has_left_with(it))
-                && !it.client_urls.is_empty()
-                && !without.contains(&it.name)
-        });
-        let found = join_all(members.map(async |member| {
-            let urls = [&member.client_urls, inspector.endpoints()].concat();
-            let wanted = (first.state.cluster_id, member.id);
-            let is_it = |host: &Host| (host.state.cluster_id, host.state.member_id) == wanted;
-            Host::find(inspector, &urls, is_it).await.map_err(|why| {
-                format!(
-                    "{} does not respond ({why}), and may have the newest writes. If it is lost \
-                     too, add --without={}",
-                    member.name,
-                    shell_quote(&member.name)
-                )
-            })
-        }));
+fn named(member: &Member, error: RpcError) -> RpcError {
+    let text = format!("{} at {}: {}", member.name, endpoint(member), error.reason());
+    RpcError { text, ..error }
+}
 
-        // The first to respond may have an old member list.
-        let knows_more = |host: &Host| {
-            host.is_promoted()
-                || (host.state.applied_index > first.state.applied_index
-                    && host.state.members != first.state.members)
+/// The first voter gives a vote only to a standby that it reaches. Standbys that have left for
+/// different incarnations refuse each other's pings, so they prove nothing.
+fn check_links(hosts: &[Host<'_>], copies: &Copies<'_>) -> Result<(), RpcError> {
+    for (one, other) in hosts.iter().flat_map(|one| hosts.iter().map(move |other| (one, other))) {
+        let is_silent = |it: &rusd_client::pb::sites::SiteMember| {
+            it.id == other.state.member_id && !it.responds
         };
-        let unlisted = Host::find(inspector, inspector.endpoints(), |host| {
-            is_second(host) && host.state.cluster_id == first.state.cluster_id && knows_more(host)
-        });
-        let (mut found, unlisted) = tokio::join!(found, timeout(ENDPOINTS_TIMEOUT, unlisted));
-        found.extend(unlisted.ok().filter(Result::is_ok));
-        let Some(at) = found.iter().position(|host| host.as_ref().is_ok_and(knows_more)) else {
-            return found.into_iter().collect::<Result<_, _>>().or_else(|why| fail(FAILED, why));
-        };
-        first = found.swap_remove(at).or_else(|why| fail(FAILED, why))?;
+        if one.state.member_id == other.state.member_id
+            || one.state.incarnation != other.state.incarnation
+            || !one.state.members.iter().any(is_silent)
+        {
+            continue;
+        }
+        let is_ahead = copies.ahead_of(&[one.member]).iter().any(|it| it.id == other.member.id);
+        let (kept, left) =
+            if is_ahead { (other.member, one.member) } else { (one.member, other.member) };
+        let text = format!(
+            "{} cannot reach {}. Repair their link. {} has no more than {}, so you can also stop it, \
+             and add --without={}",
+            one.member.name,
+            other.member.name,
+            left.name,
+            kept.name,
+            shell_quote(&left.name)
+        );
+        return Err(RpcError::new(Code::Aborted, text));
     }
-    Ok(vec![first])
+    Ok(())
 }
 
-fn show(hosts: &[Host], bump: i64) {
+fn show(preflight: &Preflight<'_>, hosts: &[Host<'_>], bump: i64) {
     for host in hosts {
         let lag = host.state.lag_millis;
         let time = chrono::DateTime::from_timestamp_millis(
@@ -175,24 +269,36 @@ fn show(hosts: &[Host], bump: i64) {
             let ago = format_duration(Duration::from_secs(lag.unsigned_abs() / 1000));
             format!("with all writes until {} ({ago} ago)", time.format("%FT%TZ"))
         });
-        say(&format!("{} has revision {}, {age}.", host.name(), host.state.revision));
+        say(&format!("{} has revision {}, {age}.", host.member.name, host.state.revision));
     }
-    for voter in hosts[0].state.members.iter().filter(|it| it.is_voter && it.responds) {
-        say(&format!(
-            "Warning: the voter {} still runs, and may have more. Consider --force-new-cluster there.",
-            voter.name
-        ));
+    let (cluster, copies) = (preflight.cluster, Copies::of(preflight.cluster));
+    let mut kept = Vec::from_iter(hosts.iter().map(|host| host.member));
+    let ahead = copies.ahead_of(&kept);
+    for other in copies.members().iter().filter(|it| kept.iter().all(|own| own.id != it.id)) {
+        let verdict = match ahead.iter().any(|it| it.id == other.id) {
+            true => "Writes that only it has will be missing",
+            false => "The standbys have as much",
+        };
+        let (role, has) = (other.member_role().name(), copies.describe(other));
+        say(&format!("Warning: the {role} {} still runs. {has}. {verdict}.", other.name));
     }
-    say("The new cluster begins with the newest of these. Later writes will be missing.");
-    say(&format!("The revision will rise by {bump}, and the history will be compacted."));
+    if cluster.has_quorum {
+        say("Warning: the voters still serve. Stop them, or both sites will accept writes.");
+    } else if !ahead.is_empty() {
+        preflight.diagnosis().iter().flat_map(|text| text.lines()).for_each(say);
+    }
+    kept.sort_by_key(|member| &member.name);
+    say(&voters_change(&names(&cluster.listed_voters()), &names(&kept)));
+    say("The new cluster begins with the newest standby. Later writes will be missing.");
+    say(&format!("The revision will rise by at least {bump}, and the history will be compacted."));
     say("All other members will be removed. That cannot be undone.");
 }
 
 /// Has all standbys leave their voters, or, if they have, begins the new cluster.
-async fn step(hosts: &[Host], ids: &[u64], bump_revision: i64) -> Result<(), RpcError> {
+async fn step(hosts: &[Host<'_>], ids: &[u64], bump_revision: i64) -> Result<(), RpcError> {
     // The first standby decides between two commands, because each asks it before the others.
     let chosen = hosts[0].state.ballot.as_ref().filter(|ballot| {
-        let has_passed = |host: &Host| {
+        let has_passed = |host: &Host<'_>| {
             host.state.former_incarnations.contains(&ballot.incarnation)
                 || (host.state.incarnation == ballot.incarnation && !host.state.is_waiting)
         };
@@ -213,11 +319,12 @@ async fn step(hosts: &[Host], ids: &[u64], bump_revision: i64) -> Result<(), Rpc
             request.clone(),
             Some(Instant::now() + STEP_TIMEOUT),
         );
-        let BeginResponse { last_revision } = begun.await.map_err(|error| host.named(error))?;
+        let BeginResponse { last_revision } =
+            begun.await.map_err(|error| named(host.member, error))?;
         if last_revision > 0 {
             say(&format!(
                 "{} accepts writes. The last revision from the old site is {last_revision}.",
-                host.name()
+                host.member.name
             ));
             return Ok(());
         }
@@ -225,71 +332,68 @@ async fn step(hosts: &[Host], ids: &[u64], bump_revision: i64) -> Result<(), Rpc
     Err(RpcError::new(Code::Aborted, "the first voter has not elected itself yet"))
 }
 
-/// Gives the other standbys their votes.
-async fn finish(voter: &Host, without: &[String], is_dry_run: bool, mut asks: bool) -> Outcome {
-    for member in voter.state.members.iter().filter(|it| voter.has_left_with(it)) {
-        let is_due = member.is_standby && !is_dry_run && !without.contains(&member.name);
-        if is_due && std::mem::take(&mut asks) {
-            say("This site is promoted already. Its remaining standbys will become voters.");
-            crate::undo::show::confirm()?;
-        }
-        if is_due {
-            set_role(&voter.client, member.id, false).await?;
-        }
-        let role = if is_due || member.is_voter { "voter" } else { "standby" };
-        say(&format!("{} is a {role} of the new cluster.", member.name));
-    }
-    say("Keep the old site stopped. Bring each of its members back with `rusd rejoin --standby`.");
-    Ok(())
+/// The flags of one run.
+struct Request {
+    without: Vec<String>,
+    bump: i64,
+    is_dry_run: bool,
+    is_confirmed: bool,
 }
 
-pub(super) async fn run(mut call: Invocation) -> Outcome {
-    let (without, bump) = (call.flags.list("without"), call.flags.int("bump-revision"));
-    if !call.args.is_empty() {
-        return fail(
-            USAGE_ERROR,
-            "promote takes no arguments; for a learner, use `etcdctl member promote`",
-        );
-    }
-    if !(1..=BUMP_MAX).contains(&bump) {
-        return fail(USAGE_ERROR, format!("--bump-revision must be from 1 to {BUMP_MAX}"));
-    }
-    let inspector = Inspector::new(call.settings().await?, PROBE_TIMEOUT)?;
-    let is_dry_run = call.flags.bool("dry-run");
-    let (mut is_confirmed, mut problem) = (false, String::from("another command interferes"));
-    for _ in 0..ROUNDS_MAX {
-        let hosts = survey(&inspector, &without).await?;
-        match &hosts[..] {
-            [] => return fail(FAILED, "no standby is left to promote"),
-            [voter] if voter.is_promoted() => {
-                return finish(
-                    voter,
-                    &without,
-                    is_dry_run,
-                    !is_confirmed && !call.flags.bool("yes"),
-                )
-                .await;
+/// Takes both steps of the promotion. Returns the endpoints of the new cluster with its voter
+/// first, or `None` for a dry run.
+async fn promote(
+    inspector: &Inspector,
+    preflight: &Preflight<'_>,
+    standbys: &[&Member],
+    request: &Request,
+) -> Outcome<Option<Vec<String>>> {
+    let ids = Vec::from_iter(standbys.iter().map(|member| member_spec(member).id));
+    let (mut hosts, mut is_shown, mut began) = (Vec::new(), false, Instant::now());
+    let (mut steps, mut problem) = (0, String::from("another command interferes"));
+    while began.elapsed() < ROUNDS_TIMEOUT {
+        let checked = async {
+            if hosts.is_empty() {
+                hosts =
+                    try_join_all(standbys.iter().map(|it| Host::connect(inspector, it))).await?;
             }
-            _ => {}
-        }
-        let ids = Vec::from_iter(hosts.iter().map(|host| host.state.member_id));
-        // None leaves unless all can, because a standby that has left cannot return.
-        let mut result = try_join_all(hosts.iter().map(|host| host.leave(&ids, 0))).await.map(drop);
-        if result.is_ok() && !std::mem::replace(&mut is_confirmed, true) {
-            show(&hosts, bump);
-            if is_dry_run {
-                return Ok(());
+            try_join_all(hosts.iter_mut().map(Host::refresh)).await?;
+            if hosts.iter().any(|host| host.has_begun(&ids)) {
+                return Ok(true);
             }
-            if !call.flags.bool("yes") {
-                crate::undo::show::confirm()?;
+            // None leaves unless all can, because a standby that has left cannot return.
+            try_join_all(hosts.iter().map(|host| host.leave(&ids, 0))).await?;
+            check_links(&hosts, &Copies::of(preflight.cluster)).map(|()| false)
+        };
+        let result = match checked.await {
+            Ok(true) if request.is_dry_run || !(is_shown || request.is_confirmed) => {
+                return fail(
+                    FAILED,
+                    "another command has just begun the new cluster; repeat this one",
+                );
+            }
+            Ok(true) => {
+                hosts.sort_by_key(|host| !host.has_begun(&ids));
+                return Ok(Some(hosts.iter().map(|host| endpoint(host.member).into()).collect()));
+            }
+            Ok(false) if !std::mem::replace(&mut is_shown, true) => {
+                show(preflight, &hosts, request.bump);
+                if request.is_dry_run {
+                    return Ok(None);
+                }
+                if !request.is_confirmed {
+                    confirm(ADD_YES)?;
+                }
+                began = Instant::now();
                 continue;
             }
-        }
-        if result.is_ok() {
-            result = step(&hosts, &ids, bump).await;
-        }
+            Ok(false) => step(&hosts, &ids, request.bump).await,
+            Err(error) => Err(error),
+        };
         match result {
-            Ok(()) => {}
+            // The time of a step does not count, because the next round must see what it has done.
+            Ok(()) if steps < STEPS_MAX => (steps, began) = (steps + 1, Instant::now()),
+            Ok(()) => break,
             Err(error) if error.code == Code::Aborted || is_transient(&error) => {
                 problem = error.text;
                 sleep(RETRY_DELAY).await;
@@ -298,4 +402,104 @@ pub(super) async fn run(mut call: Invocation) -> Outcome {
         }
     }
     fail(FAILED, format!("{problem}. Repeat the command to continue"))
+}
+
+/// Gives their votes to those of `voters` that are `awaiting` them.
+async fn finish(
+    inspector: &Inspector,
+    connection: &ConnectionArgs,
+    target: &Target<'_>,
+    voters: &[&Member],
+    awaiting: &[&Member],
+) -> Outcome {
+    for member in voters {
+        if awaiting.iter().any(|it| it.id == member.id) {
+            let voted = set_role(target, member_spec(member).id, &member.name, false).await;
+            voted.or_else(|why| fail(FAILED, format!("{why}. Repeat the command to continue")))?;
+        }
+        say(&format!("{} is a voter of the new cluster.", member.name));
+    }
+    // From here on, a standby among the promoted members is meant to be one.
+    if !awaiting.is_empty() {
+        let ids = Vec::from_iter(voters.iter().map(|member| member_spec(member).id));
+        record_switch(inspector, target.endpoints(), &ids, &ids).await;
+    }
+    let serving = Vec::from_iter(voters.iter().copied().filter(|member| member.is_reachable()));
+    say("Keep the old site stopped. To bring one of its members back, run this on its host:");
+    say(&format!("    {}", connection.rejoin(&serving)));
+    Ok(())
+}
+
+/// Observes the cluster until nothing is in the way, or until waiting cannot help.
+async fn observe(
+    settings: &rusd_ctl::settings::Settings,
+    connection: &ConnectionArgs,
+    without: &[String],
+) -> Outcome<Cluster> {
+    let began = Instant::now();
+    let mut limit = FIRST_PROBE_TIMEOUT;
+    loop {
+        let inspector = Inspector::new(settings.clone(), limit)?;
+        // Unlike `rusd status`, this command has one exit code for all failures.
+        let mut cluster = inspect_cluster(&inspector).await.or_else(|why| fail(FAILED, why))?;
+        consult(&inspector, &mut cluster).await;
+        let Err(obstacle) = choose(&Preflight { cluster: &cluster, connection }, without) else {
+            return Ok(cluster);
+        };
+        let may_wait = obstacle.is_brief && began.elapsed() < FAILURE_DETECTION_TIMEOUT;
+        if std::mem::replace(&mut limit, DESCRIBE_TIMEOUT) == DESCRIBE_TIMEOUT && !may_wait {
+            return Err(refusal(obstacle.text));
+        }
+        sleep(RETRY_DELAY).await;
+    }
+}
+
+pub(super) async fn run(mut call: Invocation) -> Outcome {
+    let request = Request {
+        without: call.flags.list("without").iter().map(|name| name.trim().into()).collect(),
+        bump: call.flags.int("bump-revision"),
+        is_dry_run: call.flags.bool("dry-run"),
+        is_confirmed: call.flags.bool("yes"),
+    };
+    if !call.args.is_empty() {
+        return fail(
+            USAGE_ERROR,
+            "promote takes no arguments; for a learner, use `etcdctl member promote`",
+        );
+    }
+    if !(1..=BUMP_MAX).contains(&request.bump) {
+        return fail(USAGE_ERROR, format!("--bump-revision must be from 1 to {BUMP_MAX}"));
+    }
+    let (connection, settings) = (&connection_args(&call), call.settings().await?);
+    let cluster = &observe(&settings, connection, &request.without).await?;
+    let (inspector, preflight) =
+        (&Inspector::new(settings, DESCRIBE_TIMEOUT)?, Preflight { cluster, connection });
+    match choose(&preflight, &request.without).map_err(|obstacle| refusal(obstacle.text))? {
+        Work::Promote(mut standbys) => {
+            let Some(endpoints) = promote(inspector, &preflight, &standbys, &request).await? else {
+                return Ok(());
+            };
+            standbys.sort_by_key(|member| &member.name);
+            finish(inspector, connection, &Target::at(inspector, endpoints), &standbys, &standbys)
+                .await
+        }
+        Work::Finish(mut voters) => {
+            let awaiting = cluster.awaiting_votes();
+            let due = Vec::from_iter(
+                awaiting.iter().copied().filter(|it| !is_among(it, &request.without)),
+            );
+            voters.retain(|it| {
+                it.member_role().is_listed_as_voter() || due.iter().any(|due| due.id == it.id)
+            });
+            say("This site is promoted already.");
+            say(&voters_change(&names(&cluster.listed_voters()), &names(&voters)));
+            if request.is_dry_run {
+                return Ok(());
+            }
+            if !awaiting.is_empty() && !request.is_confirmed {
+                confirm(ADD_YES)?;
+            }
+            finish(inspector, connection, &Target::of(inspector, cluster), &voters, &awaiting).await
+        }
+    }
 }

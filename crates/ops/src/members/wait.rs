@@ -1,13 +1,14 @@
 //! Waits for a new member to start and catch up, promotes it if necessary, and reports progress.
 
 use super::POLL_INTERVAL;
-use super::change::NOT_READY;
-use crate::status::{Inspector, Listing, own_urls};
-use rusd_client::pb::{Member, MemberPromoteRequest, MemberPromoteResponse};
-use rusd_ctl::client::{Client, http_get, method};
+use super::change::{NOT_READY, is_transient};
+use super::target::{Failure, Target};
+use crate::status::{Inspector, Listing, MemberRole, own_urls};
+use rusd_client::pb::{Member, MemberPromoteRequest};
+use rusd_ctl::client::{http_get, method};
 use rusd_ctl::exit::{FAILED, Outcome, fail};
 use rusd_ctl::print::{stderr_escaped, stdout};
-use rusd_gocompat::escape_unprintable;
+use rusd_gocompat::{escape_unprintable, format_duration};
 use serde::Deserialize;
 use std::collections::HashMap;
 use std::pin::pin;
@@ -24,12 +25,11 @@ const ALREADY_VOTER: &str = "etcdserver: can only promote a learner member";
 /// Waits for one member.
 pub struct CatchUpWaiter<'a> {
     pub inspector: &'a Inspector,
-    pub client: &'a Client,
+    pub target: &'a Target<'a>,
     pub name: &'a str,
     pub id: u64,
-    /// Whether it should remain a learner.
-    pub is_learner: bool,
-    pub is_standby: bool,
+    /// The role that it is to have.
+    pub role: MemberRole,
 }
 
 /// The Raft status in `/debug/vars`.
@@ -57,8 +57,9 @@ struct Progress {
 }
 
 impl CatchUpWaiter<'_> {
-    /// Waits without a timeout.
-    pub async fn wait(&self) -> Outcome {
+    /// Waits for at most `limit`, unless that is zero. `resume` is the command that waits again.
+    pub async fn wait(&self, limit: Duration, resume: &str) -> Outcome {
+        let began = Instant::now();
         let (mut waits_for, mut next, mut target_index) =
             ("no progress reported yet".to_owned(), Instant::now() + POLL_INTERVAL, None);
         loop {
@@ -78,16 +79,20 @@ impl CatchUpWaiter<'_> {
                 Some(missing) => waits_for = missing,
                 None => break,
             }
+            if !limit.is_zero() && began.elapsed() >= limit {
+                let (name, limit) = (self.name, format_duration(limit));
+                return fail(
+                    FAILED,
+                    format!(
+                        "{name} is a member, but is not ready after {limit}: {waits_for}. To go \
+                         on waiting: `{resume}`"
+                    ),
+                );
+            }
             sleep(POLL_INTERVAL).await;
         }
-        let end = if self.is_standby {
-            "has caught up and is a standby"
-        } else if self.is_learner {
-            "has caught up and is a learner"
-        } else {
-            "has caught up and is a voter"
-        };
-        stdout(format!("{} {end}.\n", escape_unprintable(self.name)).as_bytes());
+        let (name, role) = (escape_unprintable(self.name), self.role.name());
+        stdout(format!("{name} has caught up and is a {role}.\n").as_bytes());
         Ok(())
     }
 
@@ -126,8 +131,16 @@ impl CatchUpWaiter<'_> {
                 )));
             }
         };
+        if let Some(other) = seen.id().filter(|id| *id != self.id) {
+            return Ok(Some(format!(
+                "started, but member {other:x} responds at {}",
+                seen.endpoint
+            )));
+        }
         if target_index.is_none() {
-            *target_index = self.committed(&members).await;
+            // That member has just served a linearizable list, so it is current.
+            let status = self.target.ask(async |client, deadline| client.status(deadline).await);
+            *target_index = status.await.ok().map(|status| status.raft_index);
         }
         let Some(target_index) = *target_index else {
             return Ok(Some("started, but no other member reports its commit index".into()));
@@ -137,60 +150,39 @@ impl CatchUpWaiter<'_> {
         if applied < target_index {
             return Ok(Some(format!("catching up, {} entries behind", target_index - applied)));
         }
-        if member.is_learner && !self.is_learner {
+        if member.is_learner && self.role.is_listed_as_voter() {
             return self.promote().await;
         }
-        let is_done = self.is_learner || votes(self.id, is_rusd, &vars);
+        let is_done = !self.role.is_listed_as_voter() || votes(self.id, is_rusd, &vars);
         Ok((!is_done).then(|| "caught up, promotion pending".into()))
     }
 
-    async fn members(&self) -> Result<Vec<Member>, String> {
-        let response = Listing::of(self.client, true, Some(Instant::now() + REQUEST_TIMEOUT))
-            .await
-            .map_err(|failure| failure.to_string())?;
+    async fn members(&self) -> Result<Vec<Member>, Failure> {
+        let listing = self.target.ask(async |client, end| Listing::of(client, true, end).await);
+        let response = listing.await?;
         let members = &response.members;
         let own =
             |member: &Member| Member { client_ur_ls: own_urls(member, members), ..member.clone() };
         Ok(members.iter().map(own).collect())
     }
 
-    /// The highest commit index among the other members; `None` if none reports one.
-    async fn committed(&self, members: &[Member]) -> Option<u64> {
-        let urls: Vec<String> =
-            members.iter().flat_map(|member| member.client_ur_ls.clone()).collect();
-        let probes = members
-            .iter()
-            .filter(|member| member.id != self.id)
-            .map(|member| self.inspector.inspect(&member.client_ur_ls));
-        // Advertised URLs may not be reachable from here.
-        let (listed, others) =
-            futures::join!(futures::future::join_all(probes), self.inspector.inspect_others(&urls));
-        let seen = listed.iter().flatten().chain(&others).filter(|seen| seen.id() != Some(self.id));
-        seen.filter_map(|seen| seen.status.as_ref().ok()).map(|status| status.raft_index).max()
-    }
-
     /// Promotes the member if it is ready.
     async fn promote(&self) -> Outcome<Option<String>> {
         let request = MemberPromoteRequest { id: self.id };
-        let result = self
-            .client
-            .call::<_, MemberPromoteResponse>(
-                method::MEMBER_PROMOTE,
-                request,
-                Some(Instant::now() + REQUEST_TIMEOUT),
-            )
-            .await;
-        match result {
-            Ok(_) => Ok(None),
-            Err(failure) if failure.is(ALREADY_VOTER) => Ok(None),
-            Err(failure) if failure.is(NOT_READY) => {
+        let promoted = self.target.ask(async |client, deadline| {
+            client.call::<_, ()>(method::MEMBER_PROMOTE, request, deadline).await
+        });
+        match promoted.await {
+            Ok(()) => Ok(None),
+            Err(failure) if failure.error.is(ALREADY_VOTER) => Ok(None),
+            Err(failure) if failure.error.is(NOT_READY) => {
                 Ok(Some("started, but must catch up before promotion".into()))
             }
             // The request may have been applied anyway, or the rejection may be temporary.
-            Err(failure) if super::change::is_transient(&failure) => {
+            Err(failure) if is_transient(&failure.error) => {
                 Ok(Some(format!("not promoted yet: {failure}")))
             }
-            Err(failure) => fail(FAILED, format!("failed to promote {}: {failure}", self.name)),
+            Err(failure) => fail(FAILED, format!("failed to promote {} at {failure}", self.name)),
         }
     }
 
@@ -204,10 +196,10 @@ impl CatchUpWaiter<'_> {
         Some(raft.commit.saturating_sub(matched))
     }
 
-    /// Fetches the Raft status from every endpoint and from `urls`, skipping those that do not
+    /// Fetches the Raft status from the voters and from `urls`, skipping those that do not
     /// respond.
     async fn vars(&self, urls: &[String]) -> Vec<Raft> {
-        let requests = self.inspector.endpoints().iter().chain(urls).map(|endpoint| async move {
+        let requests = self.target.endpoints().iter().chain(urls).map(|endpoint| async move {
             let (_, mut stream) = self.inspector.dial(endpoint).await.ok()?;
             let page =
                 timeout(REQUEST_TIMEOUT, http_get(&mut stream, "/debug/vars")).await.ok()?.ok()?;

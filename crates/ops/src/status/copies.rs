@@ -13,7 +13,7 @@ const COPIES_MAX: i64 = 100;
 /// A sentence for each unfinished copy.
 pub async fn unfinished(inspector: &Inspector, cluster: &Cluster) -> Option<Vec<String>> {
     let until = Instant::now() + inspector.request_timeout();
-    let mut serving = cluster.members.iter().filter(|member| member.is_voter && member.has_leader);
+    let mut serving = cluster.listed_voters().into_iter().filter(|member| member.has_leader);
     let endpoint = serving.find_map(|member| member.endpoint.as_deref())?;
     let client = timeout_at(until, inspector.client(endpoint)).await.ok()?.ok()?;
     let request = RangeRequest {

@@ -34,7 +34,8 @@ pub fn find(
     };
     let foreign = |(place, probe): (usize, &&ProbeResult)| {
         let why = evidence(probe, &probes[..place])?;
-        Some(ForeignEndpoint { endpoint: probe.endpoint.clone(), why })
+        let revision = probe.status.as_ref().ok().and_then(|it| it.header).map(|it| it.revision);
+        Some(ForeignEndpoint { endpoint: probe.endpoint.clone(), why, revision })
     };
     probes.iter().enumerate().filter_map(foreign).collect()
 }

@@ -1,9 +1,12 @@
 //! Probes one member: connectivity, the Status RPC, `/metrics`, certificate expiry and clock
 //! offset.
 
-use futures::future::{join, join_all, select_ok};
+use futures::future::{join, ready, select_ok};
+use futures::stream::{FuturesUnordered, StreamExt};
+use prost::Message;
 use rusd_client::http1;
 use rusd_client::pb::StatusResponse;
+use rusd_client::pb::sites::DescribeResponse;
 use rusd_ctl::client::{
     Client, EndpointConnector, HttpResponse, NO_RESPONSE, RpcError, connector, http_get,
     member_client,
@@ -12,6 +15,7 @@ use rusd_ctl::exit::Outcome;
 use rusd_ctl::settings::{Settings, TlsSettings};
 use rusd_transport::{Stream, port_is_open, slow_lookup};
 use std::io;
+use std::pin::pin;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use tokio::time::{Instant, timeout};
 
@@ -22,6 +26,8 @@ const PROBE_TIMEOUT: Duration = Duration::from_millis(500);
 const STARTUP_PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 /// `/readyz` has a line for each check.
 const MAX_READYZ_BYTES: usize = 64 << 10;
+/// Far more than the names and URLs of a cluster's members.
+const MAX_DESCRIPTION_BYTES: usize = 2 << 20;
 /// Maximum lag of the HTTP `Date` header: it is cached for a second and truncated to whole seconds.
 const DATE_LAG_SECS: f64 = 2.0;
 
@@ -56,6 +62,8 @@ pub struct Unreachable {
     pub endpoint: String,
     /// The connection error.
     pub why: String,
+    /// Whether its port accepts connections, as that of a starting member does.
+    pub is_open: bool,
     pub certificate_ends: Option<i64>,
 }
 
@@ -111,7 +119,7 @@ impl Inspector {
                     };
                     self.explain(&endpoint, read_error.unwrap_or(why)).await
                 };
-                Err(Unreachable { endpoint, why, certificate_ends })
+                Err(Unreachable { endpoint, why, is_open: true, certificate_ends })
             }
             status => Ok(ProbeResult { endpoint, client, status, page, certificate_ends, clock }),
         }
@@ -121,6 +129,21 @@ impl Inspector {
     pub async fn metrics(&self, endpoint: &str) -> Option<HttpResponse> {
         let (_, mut stream) = self.dial(endpoint).await.ok()?;
         timeout(self.timeout_per_member, http_get(&mut stream, "/metrics")).await.ok()?.ok()
+    }
+
+    /// A member's own description, which needs neither a login nor a quorum. etcd and release 0.5.0
+    /// have none.
+    pub async fn description(&self, urls: &[String]) -> Option<DescribeResponse> {
+        let fetch = async |url: &String| {
+            let mut stream = self.connector.dial_http(url).await.ok()?;
+            let path = rusd_health::SITES_PATH;
+            let page = http1::get(&mut stream, "localhost", path, MAX_DESCRIPTION_BYTES).await;
+            let page = page.ok().filter(|page| page.status().is_success())?;
+            let own = DescribeResponse::decode(page.body().as_ref()).ok()?;
+            (own.member_id != 0 || !own.members.is_empty()).then_some(own)
+        };
+        let pages: FuturesUnordered<_> = urls.iter().map(fetch).collect();
+        timeout(self.timeout_per_member, pin!(pages.filter_map(ready)).next()).await.ok()?
     }
 
     /// What the member at this endpoint waits for, if it is starting.
@@ -156,7 +179,7 @@ impl Inspector {
     /// Connects to an endpoint.
     pub async fn dial(&self, endpoint: &str) -> Result<(String, Stream), Unreachable> {
         let silent =
-            |why| Unreachable { endpoint: endpoint.to_owned(), why, certificate_ends: None };
+            |why| Unreachable { endpoint: endpoint.to_owned(), why, ..Unreachable::default() };
         match timeout(self.timeout_per_member, self.connector.dial_http(endpoint)).await {
             Ok(Ok(stream)) => Ok((endpoint.to_owned(), stream)),
             Ok(Err(error)) if error.raw_os_error().is_some() => Err(silent(without_errno(&error))),
@@ -172,7 +195,7 @@ impl Inspector {
             }
             Err(_) if let Some(lookup) = slow_lookup(&[self.url(endpoint)]) => Err(silent(lookup)),
             Err(_) if port_is_open(&[self.connector.url(endpoint)], PROBE_TIMEOUT).await => {
-                Err(silent(self.no_response_message()))
+                Err(Unreachable { is_open: true, ..silent(self.no_response_message()) })
             }
             Err(_) => Err(silent(format!(
                 "connection timed out after {:?}: no route, or a firewall",
@@ -202,14 +225,9 @@ impl Inspector {
         member_client(&self.settings, &[endpoint.to_owned()]).await
     }
 
-    /// Probes the endpoints that are not among `urls`: a member's advertised URLs may not be
-    /// reachable from here.
-    pub async fn inspect_others(&self, urls: &[String]) -> Vec<ProbeResult> {
-        let known: Vec<String> = urls.iter().map(|url| self.url(url)).collect();
-        let others =
-            self.settings.endpoints.iter().filter(|endpoint| !known.contains(&self.url(endpoint)));
-        let inspected = others.map(|endpoint| self.inspect(std::slice::from_ref(endpoint)));
-        join_all(inspected).await.into_iter().filter_map(Result::ok).collect()
+    /// Whether the operator has named this URL.
+    pub fn is_endpoint(&self, url: &str) -> bool {
+        self.settings.endpoints.iter().any(|endpoint| self.url(endpoint) == self.url(url))
     }
 
     pub fn endpoints(&self) -> &[String] {

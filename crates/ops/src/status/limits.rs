@@ -19,9 +19,10 @@ const REACHED_PERCENT: u128 = 90;
 /// A sentence for each limit that is reached. Every member counts the writes of its own clients.
 pub async fn reached(inspector: &Inspector, cluster: &Cluster) -> Vec<String> {
     let until = Instant::now() + inspector.request_timeout();
-    let serving = cluster.members.iter().filter(|member| {
-        member.program == Some("rusd") && member.is_voter && member.has_leader && !member.is_canary
-    });
+    let serving = cluster
+        .listed_voters()
+        .into_iter()
+        .filter(|member| member.program == Some("rusd") && member.has_leader && !member.is_canary);
     let endpoints = serving.filter_map(|member| member.endpoint.as_deref());
     let responses = endpoints.map(|endpoint| async move {
         let client = timeout_at(until, inspector.client(endpoint)).await.ok()?.ok()?;

@@ -1,11 +1,12 @@
 //! The member list, completed by what etcd's form of it omits for standbys.
 
 use rusd_client::pb::Member;
-use rusd_client::pb::sites::{DescribeRequest, DescribeResponse};
+use rusd_client::pb::sites::{DescribeRequest, DescribeResponse, SiteMember};
 use rusd_ctl::client::{Client, Deadline, RpcError, method};
+use rusd_health::MemberRole;
 
 /// The members of a cluster.
-#[derive(Debug, Default, PartialEq)]
+#[derive(Debug, Default)]
 pub struct Listing {
     /// `None` if the response had no header.
     pub cluster_id: Option<u64>,
@@ -47,6 +48,32 @@ impl Listing {
             }
         }
         Ok(listing)
+    }
+
+    /// The list in a member's description, if it has one. Release 0.5.0 leaves the peer URLs out,
+    /// so those come from `known`.
+    pub(super) fn described(own: &DescribeResponse, known: &[Member]) -> Option<Self> {
+        own.members.iter().find(|member| member.is_voter)?;
+        let member = |it: &SiteMember| {
+            let known = known.iter().find(|known| known.id == it.id && it.peer_urls.is_empty());
+            Member {
+                id: it.id,
+                name: it.name.clone(),
+                peer_ur_ls: known.map_or(&it.peer_urls, |known| &known.peer_ur_ls).clone(),
+                client_ur_ls: it.client_urls.clone(),
+                is_learner: !it.is_voter,
+            }
+        };
+        Some(Self {
+            cluster_id: Some(own.cluster_id),
+            members: own.members.iter().map(member).collect(),
+            standbys: own.members.iter().filter(|it| it.is_standby).map(|it| it.id).collect(),
+        })
+    }
+
+    /// A member's role. etcd's list shows a pending voter as a voter, and a canary as a learner.
+    pub fn role(&self, member: &Member) -> MemberRole {
+        MemberRole::from_flags(member.is_learner, false, self.standbys.contains(&member.id))
     }
 }
 

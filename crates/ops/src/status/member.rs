@@ -1,9 +1,10 @@
 //! Derives a member's status from its responses to the probes.
 
-use super::inspector::{ProbeResult, Unreachable};
+use super::inspector::ProbeResult;
+use super::views::{self, Seen};
 use rusd_client::pb::{self, HashKvResponse, StatusResponse};
 use rusd_ctl::client::NOT_FOR_LEARNERS;
-use rusd_health::{Alarm, Hash, Member, Role};
+use rusd_health::{Alarm, Hash, ListedRole, Member, MemberRole, Role};
 
 /// Member ID of an endpoint that is not in a member list.
 const UNKNOWN_ID: &str = "0";
@@ -17,33 +18,53 @@ pub struct Recheck {
     pub committed: u64,
 }
 
+/// `role` is `None` without a member list.
 pub fn observed(
     listed: &pb::Member,
-    seen: &Result<ProbeResult, Unreachable>,
+    role: Option<MemberRole>,
+    seen: &Seen,
     recheck: Recheck,
 ) -> Member {
     let mut member = Member {
         name: listed.name.clone(),
         id: format!("{:x}", listed.id),
-        is_voter: !listed.is_learner,
+        listed: role.map(ListedRole).unwrap_or_default(),
         peer_urls: listed.peer_ur_ls.clone(),
         client_urls: listed.client_ur_ls.clone(),
+        is_endpoint: seen.is_endpoint,
         ..Member::default()
     };
-    match seen {
-        Ok(seen) => read(&mut member, seen, recheck),
+    match &seen.result {
+        Ok(probe) => {
+            read(&mut member, probe, recheck);
+            if role.is_none() {
+                let is_learner = member.role == Role::Learner;
+                member.listed = ListedRole(Member::own_role(&probe.page, is_learner));
+            }
+        }
         Err(unreachable) => {
             let is_unstarted = listed.name.is_empty() && listed.client_ur_ls.is_empty();
-            member.role = if is_unstarted { Role::Unstarted } else { Role::Down };
-            member.error = Some(if is_unstarted {
-                "added but never started".into()
-            } else {
-                unreachable.why.clone()
-            });
+            let (role, why) = match () {
+                () if seen.described.is_some() => (Role::Unready, "is still starting"),
+                () if is_unstarted => (Role::Unstarted, "added but never started"),
+                () => (Role::Down, &unreachable.why[..]),
+            };
+            (member.role, member.error) = (role, Some(why.into()));
+            member.is_port_open = unreachable.is_open;
             member.certificate_ends = unreachable.certificate_ends;
             member.endpoint =
                 Some(unreachable.endpoint.clone()).filter(|endpoint| !endpoint.is_empty());
         }
+    }
+    // Its URL may lead to another member, whose copy is not this one's.
+    let is_own = |id: u64| id == 0 || listed.id == 0 || id == listed.id;
+    match &seen.described {
+        Some(own) if is_own(own.member_id) => views::read(&mut member, own),
+        Some(_) => (member.log_end, member.committed_index) = (None, None),
+        None => {}
+    }
+    if member.name.is_empty() {
+        member.name = seen.own_record().map(|own| own.name).unwrap_or_default();
     }
     if member.name.is_empty() {
         let unnamed =
@@ -92,11 +113,10 @@ fn read_status(member: &mut Member, status: &StatusResponse, recheck: Recheck) {
         () if latest.leader == id && id != 0 => Role::Leader,
         () => Role::Follower,
     };
-    let is_promoted = member.canary.as_ref().is_some_and(|canary| canary.is_promoted);
-    member.is_voter = !latest.is_learner || is_promoted;
     member.has_leader = latest.leader != 0;
     member.version = Some(latest.version.clone());
     member.revision = Some(of(latest).0);
+    member.committed_index = Some(latest.raft_index);
     member.raft_term = Some(latest.raft_term);
     member.raft_applied_index = Some(latest.raft_applied_index);
     member.behind_entries = Some(recheck.committed.saturating_sub(latest.raft_applied_index));

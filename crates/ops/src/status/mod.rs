@@ -3,6 +3,7 @@
 //!
 //! ```text
 //! cluster.rs: endpoints -> members -> inspector.rs: probes each, concurrently
+//!   -> views.rs: the incarnation of the endpoints
 //!   -> member.rs: per-member status; foreign.rs: endpoints of other clusters
 //!   -> peers.rs: what the members know of each other; limits.rs: prefixes at their limits
 //!   -> rusd-health: health checks
@@ -24,12 +25,14 @@ mod peers;
 mod show;
 #[cfg(test)]
 mod tests;
+mod views;
 
-pub(crate) use cluster::inspect_cluster;
+pub(crate) use cluster::{inspect_cluster, why_unlisted};
 pub(crate) use inspector::Inspector;
 pub use listing::Listing;
 pub(crate) use listing::own_urls;
 pub use local::{LocalBackup, LocalConnection};
+pub(crate) use peers::consult;
 use rusd_ctl::Invocation;
 use rusd_ctl::args::{Command, CommandPath, DEFAULT_COMMAND, text};
 use rusd_ctl::exit::{Exit, FAILED, Outcome, fail};
@@ -37,7 +40,7 @@ use rusd_ctl::native::{NativeCommand, PROGRAM, USAGE_ERROR};
 use rusd_ctl::print::{Format, json, stdout};
 use rusd_gocompat::shell_quote;
 use rusd_health::CheckContext;
-pub(crate) use rusd_health::{Cluster, ConnectionArgs, Member, Role};
+pub(crate) use rusd_health::{Cluster, ConnectionArgs, Member, MemberRole, Role};
 pub use rusd_health::{Finding, Step, check_metrics, describe_continuous_backup};
 use serde::Serialize;
 use std::ffi::OsString;
@@ -47,22 +50,16 @@ use std::time::Duration;
 /// Per-member timeout, unless `--command-timeout` is set.
 pub(crate) const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
 /// Connection flags that can be repeated in suggested commands without leaking a secret.
-const CONNECTION_FLAGS: [&str; 8] = [
-    "cacert",
-    "cert",
-    "key",
-    "discovery-srv",
-    "discovery-srv-name",
-    "insecure-skip-tls-verify",
-    "insecure-transport",
-    "user",
-];
+pub const CONNECTION_FLAGS: [&str; 6] =
+    ["cacert", "cert", "key", "insecure-skip-tls-verify", "insecure-transport", "user"];
+/// A command for particular members must leave these out.
+const ENDPOINT_FLAGS: [&str; 3] = ["endpoints", "discovery-srv", "discovery-srv-name"];
 
 static STATUS: Command = Command {
     usage: "status",
     about: "Check the health of all members of a cluster",
     details: DETAILS,
-    examples: "rusd status --endpoints=https://10.0.0.1:2379 --cacert=ca.crt --user=root\n\
+    examples: "rusd status\n\
                rusd status -w json | jq '.findings[].text'",
     ..DEFAULT_COMMAND
 };
@@ -150,9 +147,11 @@ async fn status(mut call: Invocation) -> Outcome {
     }
     let probe_timeout =
         if call.flags.is_set("command-timeout") { settings.command_timeout } else { PROBE_TIMEOUT };
-    let cluster = observe(&Inspector::new(settings, probe_timeout)?).await?;
+    let mut cluster = observe(&Inspector::new(settings, probe_timeout)?).await?;
     let now_secs = chrono::Utc::now().timestamp();
-    let findings = CheckContext { cluster: &cluster, connection: &connection, now_secs }.findings();
+    let context = CheckContext { cluster: &cluster, connection: &connection, now_secs };
+    let (findings, note) = (context.findings(), context.note_on_former_members());
+    cluster.notes.extend(note);
     if format == Format::Json {
         let report = StatusReport {
             is_well: findings.is_empty(),
@@ -172,23 +171,19 @@ async fn status(mut call: Invocation) -> Outcome {
 /// variables carry over by themselves.
 pub(crate) fn connection_args(call: &Invocation) -> ConnectionArgs {
     let flags = &call.flags;
-    let endpoints = flags.list("endpoints").join(",");
     let value = |name: &str| match name {
+        "endpoints" => flags.list(name).join(","),
         // Strip the password from `user:password`.
         "user" => flags.text(name).split(':').next().unwrap_or_default().to_owned(),
         _ => flags.shown(name),
     };
-    let others = CONNECTION_FLAGS
-        .iter()
-        .filter(|name| flags.is_set(name))
-        .map(|name| format!(" --{name}={}", shell_quote(value(name))));
+    let repeated = |names: &[&str]| {
+        let set = names.iter().filter(|name| flags.is_set(name));
+        set.map(|name| format!(" --{name}={}", shell_quote(value(name)))).collect()
+    };
     ConnectionArgs {
-        endpoints: if flags.is_set("endpoints") {
-            format!(" --endpoints={}", shell_quote(&endpoints))
-        } else {
-            String::new()
-        },
-        others: others.collect(),
+        endpoints: repeated(&ENDPOINT_FLAGS),
+        others: repeated(&CONNECTION_FLAGS),
         has_variable: !call.variable("ETCDCTL_ENDPOINTS").is_empty(),
     }
 }
@@ -208,10 +203,13 @@ Exits with 0 if the cluster is healthy, and 1 if something needs attention.
   is_well, has_majority
   members[]
     name, id, is_voter, peer_urls, client_urls, endpoint, error, version
-    role              leader, follower, learner, unstarted, down, or unready
-                      for a member that runs but gives clients no response
+    role              leader, follower, learner, unstarted, down, unready for
+                      a member that runs but gives clients no response, or
+                      left for one that runs in another incarnation
+    member_role       voter, pending voter, learner, standby or canary
     program           rusd or etcd; rusd_version is null for an etcd
     revision, raft_term, raft_applied_index, behind_entries
+    log_end           term, index
     db_size_bytes, db_size_in_use_bytes, quota_bytes
     disk_size_bytes, disk_free_bytes, disk_low_bytes
     certificate_ends, peer_certificate_ends, clock_offset_secs
@@ -255,5 +253,6 @@ store_loose, clusters_differ, backup, continuous_backup,
 continuous_backup_unverified, continuous_backup_retention,
 continuous_backup_unset, canary_stopped, canary_promoted, canary_unverified,
 etcd_diverged, history_conflict, link_down, member_unready, overloaded,
-waits_for_all_voters, diverged, peer_port_unreachable, standby_lags.
+waits_for_all_voters, diverged, peer_port_unreachable, standby_lags,
+promotion_unfinished, switch_unfinished, must_rejoin.
 ";

@@ -17,7 +17,7 @@ pub async fn consult(inspector: &Inspector, cluster: &mut Cluster) {
     let members = &cluster.members;
     let is_disputed = |member: &Member| match member.is_reachable() {
         true => members.iter().any(|other| other.unreachable_peers.contains(&member.id)),
-        false => !witnesses(members, member).is_empty(),
+        false => member.role != Role::Unready && !witnesses(members, member).is_empty(),
     };
     if members.iter().any(is_disputed) {
         tokio::time::sleep(SETTLE_DELAY).await;
@@ -52,15 +52,18 @@ async fn read_again(inspector: &Inspector, member: &mut Member) {
     }
 }
 
-/// The rest of the sentence "It runs, but", or `None` if the member serves or does not run.
+/// The rest of the sentence "It runs, but", or `None` if there is nothing to add.
 async fn why_unready(inspector: &Inspector, members: &[Member], member: &Member) -> Option<String> {
-    if member.is_reachable() {
+    if member.is_reachable() || member.role == Role::Left {
         return None;
     }
-    if let Some(endpoint) = &member.endpoint
+    if let Some(endpoint) = member.endpoint.as_ref().filter(|_| member.is_port_open)
         && let Some(wait) = inspector.startup_wait(endpoint).await
     {
         return Some(format!("is still starting: {wait}"));
+    }
+    if member.role == Role::Unready {
+        return None;
     }
     let witnesses = witnesses(members, member);
     let seen =

@@ -3,7 +3,7 @@
 
 use rusd_ctl::print::{OutputBuffer, iec_bytes};
 use rusd_gocompat::escape_unprintable;
-use rusd_health::{Canary, Cluster, Finding, Member, Role, days};
+use rusd_health::{Canary, Cluster, Finding, Member, MemberRole, Role, days};
 use rustix::termios::tcgetwinsize;
 use std::collections::BTreeSet;
 use std::io::IsTerminal;
@@ -46,12 +46,7 @@ pub fn show(cluster: &Cluster, findings: &[Finding], now_secs: i64, width: usize
         text.line("");
         wrapped(&mut text, &finding.text, width);
         for step in &finding.next {
-            let on = step
-                .on
-                .as_ref()
-                .map(|on| format!("on {}: ", escape_unprintable(on)))
-                .unwrap_or_default();
-            text.line(format!("    {on}{}", escape_unprintable(&step.command)));
+            text.line(format!("    {step}"));
         }
     }
     for note in &cluster.notes {
@@ -163,11 +158,12 @@ fn cells(member: &Member, now_secs: i64) -> [String; 8] {
         .filter(|alarm| alarm.member_id == member.id || alarm.member_id.is_empty());
     let alarms: Vec<String> = own.map(|alarm| escape_unprintable(&alarm.name)).collect();
     let lag = member.standby_lag_secs.map(|secs| format!("{secs:.1}s"));
-    let role = match member.role {
-        Role::Unstarted => "new",
-        Role::Learner if member.is_standby => "standby",
-        Role::Learner if member.is_canary => "canary",
-        role => role.name(),
+    let role = match (member.role, member.member_role()) {
+        (Role::Unstarted, _) => "new",
+        (Role::Learner, listed @ (MemberRole::Standby | MemberRole::Canary)) => listed.name(),
+        (Role::Follower, MemberRole::PendingVoter) => "pending",
+        (Role::Learner, _) if member.is_canary => "canary",
+        (role, _) => role.name(),
     };
     [
         escape_unprintable(&member.name),

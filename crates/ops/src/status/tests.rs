@@ -2,7 +2,10 @@
 //! clusters.
 
 use super::show;
-use rusd_health::{Alarm, CheckContext, Cluster, ConnectionArgs, Finding, Hash, Member, Role};
+use rusd_health::{
+    Alarm, CheckContext, Cluster, ConnectionArgs, Finding, Hash, ListedRole, LogEnd, Member,
+    MemberRole, Role, View,
+};
 
 const NOW: i64 = 1_800_000_000;
 const DAY: i64 = 24 * 60 * 60;
@@ -12,7 +15,7 @@ fn member(name: &str, role: Role) -> Member {
         name: name.into(),
         id: format!("{name}1"),
         role,
-        is_voter: role != Role::Learner,
+        listed: ListedRole(MemberRole::from_flags(role == Role::Learner, false, false)),
         endpoint: Some(format!("http://{name}:2379")),
         error: (role == Role::Down).then(|| "connection refused".into()),
         version: Some("3.7.4".into()),
@@ -131,10 +134,7 @@ fn each_fault_has_a_named_finding() {
     let fragment = |cluster: &mut Cluster| cluster.members[0].db_size_bytes = Some(200 << 20);
     assert_eq!(found(fragment), [("store_loose", "a".to_owned())]);
     let is_added = |cluster: &mut Cluster| {
-        cluster.members.extend([
-            Member { is_voter: true, ..member("new", Role::Unstarted) },
-            member("e", Role::Follower),
-        ]);
+        cluster.members.extend([member("new", Role::Unstarted), member("e", Role::Follower)]);
     };
     assert_eq!(found(is_added), [("member_unstarted", "new".to_owned())]);
 }
@@ -160,6 +160,76 @@ fn related_findings_are_reported_together() {
     assert_eq!(
         findings(&cluster).iter().map(|finding| finding.name).collect::<Vec<_>>(),
         ["no_answer"]
+    );
+}
+
+/// The steps of `no_majority`, when `a` and `b` are lost. `c` is a voter, and `d` and `e` standbys.
+fn recovery(ends: [(u64, u64); 3], change: impl Fn(&mut [Member])) -> Vec<String> {
+    let mut members = vec![member("a", Role::Down), member("b", Role::Down)];
+    for (name, (term, index)) in ["c", "d", "e"].into_iter().zip(ends) {
+        members.push(Member {
+            listed: ListedRole(MemberRole::from_flags(false, false, name != "c")),
+            client_urls: vec![format!("http://{name}:2379")],
+            log_end: Some(LogEnd { term, index }),
+            committed_index: Some(5),
+            ..member(name, Role::Follower)
+        });
+    }
+    change(&mut members[2..]);
+    let found = findings(&Cluster { members, is_listed: true, ..Cluster::default() });
+    assert_eq!(found[0].name, "no_majority");
+    found[0].next.iter().map(ToString::to_string).collect()
+}
+
+#[test]
+fn a_lost_quorum_is_recovered_from_the_newest_log() {
+    const FORCE: &str = "on c: rusd FLAGS --force-new-cluster";
+    const PROMOTE: &str = "rusd promote --endpoints=http://d:2379,http://e:2379";
+    // All have applied the same, so only their logs tell them apart.
+    assert_eq!(recovery([(1, 9), (1, 8), (1, 7)], |_| {}), [FORCE]);
+    assert_eq!(recovery([(1, 8), (1, 7), (1, 9)], |_| {}), [PROMOTE]);
+    assert_eq!(recovery([(1, 9), (1, 9), (1, 9)], |_| {}), [PROMOTE]);
+    assert_eq!(recovery([(1, 99), (2, 9), (1, 7)], |_| {}), [PROMOTE], "c has led in vain");
+    let d_is_ahead = [(1, 7), (1, 9), (1, 8)];
+    assert_eq!(
+        recovery(d_is_ahead, |members| members[2].role = Role::Down),
+        ["rusd promote --without=e --endpoints=http://d:2379"]
+    );
+    assert_eq!(
+        recovery(d_is_ahead, |members| members[2].damage = Some("diverged".into())),
+        ["on e: systemctl stop rusd", "rusd promote --without=e --endpoints=http://d:2379"]
+    );
+    assert_eq!(
+        recovery(d_is_ahead, |members| members[1].listed.0 = MemberRole::Learner),
+        [
+            "rusd ctl --endpoints=http://d:2379 snapshot save d1.db",
+            "rusd promote --endpoints=http://e:2379"
+        ]
+    );
+}
+
+#[test]
+fn a_standby_whose_vote_is_in_its_log_is_forced() {
+    let steps = recovery([(1, 7), (1, 9), (1, 8)], |members| {
+        let voters = Some(["a1", "b1", "c1", "d1"].map(String::from).into());
+        members[1].view = Some(View { voters, ..View::default() });
+    });
+    assert_eq!(steps, ["on d: rusd FLAGS --force-new-cluster"]);
+}
+
+#[test]
+fn logs_that_are_not_reported_are_not_guessed() {
+    let is_starting = |members: &mut [Member]| {
+        (members[0].role, members[0].log_end, members[0].committed_index) =
+            (Role::Unready, None, None);
+    };
+    assert_eq!(recovery([(1, 7), (1, 9), (1, 8)], is_starting), [""; 0]);
+    // A member of release 0.5.0 reports only its commits, so all are compared by those.
+    let is_older =
+        |members: &mut [Member]| (members[0].log_end, members[0].committed_index) = (None, Some(6));
+    assert_eq!(
+        recovery([(1, 7), (1, 9), (1, 8)], is_older),
+        ["on c: rusd FLAGS --force-new-cluster"]
     );
 }
 

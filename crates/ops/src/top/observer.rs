@@ -1,10 +1,11 @@
 //! Samples all members concurrently, each over its own persistent connection.
 
-use crate::status::own_urls;
+use crate::status::{Listing, MemberRole, own_urls};
 use futures::future::{join_all, join3};
 use rusd_client::pb::inspect::{
     ClientsRequest, ClientsResponse, Prefix, PrefixesRequest, PrefixesResponse,
 };
+use rusd_client::pb::sites::{DescribeRequest, DescribeResponse};
 use rusd_client::pb::{Member, StatusResponse};
 use rusd_ctl::client::{
     Client, Deadline, HttpResponse, PERMISSION_DENIED, RpcError, http_get, member_client, method,
@@ -12,7 +13,7 @@ use rusd_ctl::client::{
 };
 use rusd_ctl::exit::{FAILED, Outcome, fail};
 use rusd_ctl::settings::Settings;
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::time::Duration;
 use tokio::time::{Instant, timeout};
 use tonic::Code;
@@ -35,6 +36,20 @@ pub struct MemberSample {
     prefixes: Option<PrefixesResponse>,
 }
 
+impl MemberSample {
+    fn down(member: &Member, why: String) -> Self {
+        Self {
+            member: member.clone(),
+            status: None,
+            error: Some(why),
+            latency: Duration::ZERO,
+            page: HttpResponse::default(),
+            clients: None,
+            prefixes: None,
+        }
+    }
+}
+
 /// One sample of the whole cluster.
 pub struct Observation {
     pub at: Instant,
@@ -50,7 +65,7 @@ pub struct Observer {
     request_timeout: Duration,
     /// For requests that any member can serve.
     any: Client,
-    members: Vec<Member>,
+    listing: Listing,
     clients: HashMap<u64, Client>,
     /// The given endpoints that have not responded yet.
     unidentified: Vec<String>,
@@ -66,7 +81,7 @@ impl Observer {
             settings,
             request_timeout,
             any,
-            members: Vec::new(),
+            listing: Listing::default(),
             clients: HashMap::new(),
             unidentified,
         };
@@ -84,7 +99,7 @@ impl Observer {
 
     /// Whether this is a canary without a known endpoint. It publishes a name, but no client URL.
     fn is_hidden(&self, member: &Member) -> bool {
-        member.is_learner
+        self.listing.role(member) == MemberRole::Learner
             && !member.name.is_empty()
             && member.client_ur_ls.is_empty()
             && !self.clients.contains_key(&member.id)
@@ -106,20 +121,20 @@ impl Observer {
     /// # Errors
     /// No member has ever responded, or authentication failed.
     pub async fn observe(&mut self, prefix: &[u8]) -> Outcome<Observation> {
-        match self.any.members(false, self.deadline()).await {
-            Ok(response) => self.members = response.members,
+        match Listing::of(&self.any, false, self.deadline()).await {
+            Ok(listing) => self.listing = listing,
             // Keep using the last known member list.
-            Err(failure) if self.members.is_empty() && failure.is_timeout => {
+            Err(failure) if self.listing.members.is_empty() && failure.is_timeout => {
                 return fail(FAILED, unreachable("list the members", &self.settings, &failure));
             }
-            Err(failure) if self.members.is_empty() => return Err(failure.into()),
+            Err(failure) if self.listing.members.is_empty() => return Err(failure.into()),
             Err(_) => {}
         }
-        if self.members.iter().any(|member| self.is_hidden(member)) {
+        if self.listing.members.iter().any(|member| self.is_hidden(member)) {
             self.identify().await;
         }
         let (hidden, listed): (Vec<_>, Vec<_>) =
-            self.members.iter().partition(|member| self.is_hidden(member));
+            self.listing.members.iter().partition(|member| self.is_hidden(member));
         let seen = join_all(listed.into_iter().map(|member| self.sample(member, prefix))).await;
         let (mut members, mut refusal) = (Vec::new(), None);
         for (seen, client, why) in seen {
@@ -131,6 +146,7 @@ impl Observer {
             members.push(seen);
             refusal = refusal.or(why);
         }
+        self.hide_outsiders(&mut members).await;
         let is_partial = members.iter().any(|sample| sample.clients.is_some());
         let scope = if is_partial { " for some members" } else { "" };
         let mut notes: Vec<String> = refusal
@@ -159,6 +175,27 @@ impl Observer {
         })
     }
 
+    /// A listed member may serve another incarnation by now, whose load is not this cluster's. The
+    /// members then name different leaders, so they are asked only in that case.
+    async fn hide_outsiders(&self, samples: &mut [MemberSample]) {
+        let leaders = samples.iter().filter_map(|it| Some(it.status.as_ref()?.leader));
+        if HashSet::<u64>::from_iter(leaders).len() < 2 {
+            return;
+        }
+        let incarnation = async |client: Option<&Client>| {
+            let own =
+                client?.call(method::DESCRIBE_SITES, DescribeRequest::default(), self.deadline());
+            own.await.ok().map(|it: DescribeResponse| it.incarnation).filter(|id| *id != 0)
+        };
+        let Some(home) = incarnation(Some(&self.any)).await else { return };
+        let theirs = samples.iter().map(|it| incarnation(self.clients.get(&it.member.id)));
+        for (theirs, sample) in join_all(theirs).await.into_iter().zip(samples) {
+            if theirs.is_some_and(|theirs| theirs != home) {
+                *sample = MemberSample::down(&sample.member, "it is in another incarnation".into());
+            }
+        }
+    }
+
     /// Samples a member. Also returns its client for reuse, and why client statistics are
     /// unavailable.
     async fn sample(
@@ -166,15 +203,7 @@ impl Observer {
         member: &Member,
         prefix: &[u8],
     ) -> (MemberSample, Option<Client>, Option<String>) {
-        let down = |why| MemberSample {
-            member: member.clone(),
-            status: None,
-            error: Some(why),
-            latency: Duration::ZERO,
-            page: HttpResponse::default(),
-            clients: None,
-            prefixes: None,
-        };
+        let down = |why| MemberSample::down(member, why);
         let client = match self.client(member).await {
             Ok(client) => client,
             Err(why) => return (down(why), None, None),
@@ -227,7 +256,7 @@ impl Observer {
             let is_new = member.name.is_empty();
             return Err(if is_new { "added but never started" } else { "no client URL" }.into());
         }
-        member_client(&self.settings, &own_urls(member, &self.members))
+        member_client(&self.settings, &own_urls(member, &self.listing.members))
             .await
             .map_err(|failure| failure.reason())
     }

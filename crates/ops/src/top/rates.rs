@@ -345,7 +345,7 @@ fn member(
         .zip(grown("etcd_disk_wal_fsync_duration_seconds_count"));
     MemberRow {
         role: match () {
-            () if status.is_learner => "learner",
+            () if status.is_learner => rusd_health::Member::own_role(&now.page, true).name(),
             () if status.leader == listed.id => "leader",
             () => "follower",
         },

@@ -184,7 +184,7 @@ pub static GET: Command = Command {
         confirmation, as in rusd undo. If the cluster's revision is lower than the backup's, it is \
         raised first, as in rusd copy.",
     examples: "rusd snapshot get backup.db --prefix=/config/ --keys-only\n\
-        rusd snapshot get backup.db --prefix=/config/ --put --endpoints=http://10.0.0.1:2379",
+        rusd snapshot get backup.db --prefix=/config/ --put",
     flags: &[
         PREFIX,
         FROM_KEY,

@@ -4,14 +4,10 @@ use super::plan::{ChangeKind, Plan, Tally};
 use super::write::WriteSummary;
 use crate::kv::range::KeyRange;
 use rusd_ctl::args::Arg;
-use rusd_ctl::exit::{FAILED, Outcome, fail};
+use rusd_ctl::exit::Outcome;
 use rusd_ctl::print::{Format, OutputBuffer, iec_bytes, json, stdout};
 use rusd_gocompat::quote;
 use serde::Serialize;
-use std::io::{IsTerminal, Write};
-
-/// Maximum length of the reply to the prompt.
-const MAX_INPUT_BYTES: u64 = 100;
 
 const KUBERNETES_WARNING: &str = "\
 Warning: these are Kubernetes' keys, and a plain undo writes them back as they were:
@@ -182,25 +178,7 @@ fn notes(plan: &Plan, text: &mut OutputBuffer) {
 
 /// Prompts for confirmation.
 pub fn confirm() -> Outcome {
-    rusd_ctl::print::stderr("Proceed? (yes/no) ");
-    let _ = std::io::stderr().flush();
-    let mut input = String::new();
-    let read = std::io::BufRead::read_line(
-        &mut std::io::Read::take(std::io::stdin().lock(), MAX_INPUT_BYTES),
-        &mut input,
-    );
-    if !std::io::stdin().is_terminal() {
-        rusd_ctl::print::stderr_line("");
-    }
-    match input.trim().to_lowercase().as_str() {
-        "y" | "yes" if read.is_ok() => Ok(()),
-        "" => fail(
-            FAILED,
-            "not confirmed, so nothing was changed; use --yes to skip the prompt, or --dry-run \
-             to preview",
-        ),
-        _ => fail(FAILED, "nothing was changed"),
-    }
+    crate::prompt::confirm("use --yes to skip the prompt, or --dry-run to preview")
 }
 
 #[derive(Serialize)]

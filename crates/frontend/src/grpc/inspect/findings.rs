@@ -5,7 +5,10 @@
 
 use rusd_api::inspect as pb;
 use rusd_config::names::alarm_name;
-use rusd_health::{ClusterReport, Finding, MemberReport, REQUEST_TIMEOUT, ReportedState};
+use rusd_health::{
+    ClusterReport, Finding, MemberReport, Promotion, REQUEST_TIMEOUT, ReportedState, Switch, View,
+    hex_ids,
+};
 use rusd_server::Server;
 use rusd_server::overview::{Description, Descriptions};
 use rusd_server::requests::quota;
@@ -22,11 +25,11 @@ pub async fn has_quorum(server: &Server) -> bool {
 pub fn collect(server: &Server, descriptions: &Descriptions, has_quorum: bool) -> Vec<pb::Finding> {
     let member = |member: MemberRecord| MemberReport {
         id: member.id,
-        is_standby: member.is_standby,
+        role: member.role(),
+        view: (member.id == server.identity.member_id).then(|| view(server)),
         name: member.name,
         peer_urls: member.peer_urls,
         client_urls: member.client_urls,
-        is_learner: member.is_learner && !member.pending_voter,
         state: descriptions.get(&member.id).map(state),
     };
     let alarms = quota::alarms(server).into_iter();
@@ -39,6 +42,19 @@ pub fn collect(server: &Server, descriptions: &Descriptions, has_quorum: bool) -
         is_downgraded: server.state.downgrade().is_some_and(|target| !target.is_empty()),
     };
     report.findings().into_iter().map(encode).collect()
+}
+
+fn view(server: &Server) -> View {
+    let own = rusd_server::standby::promotion::describe(server);
+    View {
+        incarnation: own.incarnation,
+        is_waiting: own.is_waiting && !own.former_incarnations.is_empty(),
+        members: hex_ids(own.members.iter().map(|member| member.id)),
+        standbys: hex_ids(own.members.iter().filter(|it| it.is_standby).map(|it| it.id)),
+        voters: Some(hex_ids(own.voters)),
+        promotion: own.ballot.map(|it| Promotion::new(it.ids, it.last_term, it.last_index)),
+        switch: own.last_switch.map(|it| Switch::new(it.index, it.from, it.to)),
+    }
 }
 
 /// Says which members could not be checked in full.
