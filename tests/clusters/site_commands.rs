@@ -1,4 +1,4 @@
-//! The commands of a second site, and the advice of `rusd status`. Each piece of advice is followed.
+//! The commands of a second site, and the advice of `rusd status`, which the tests follow.
 
 use crate::standbys::{expect, read, replicate, sites, try_at};
 use rusd_testkit::client::http_request;

@@ -3,7 +3,7 @@
 //! disruption.
 
 use super::MemberSpec;
-use super::target::Target;
+use super::target::{Target, is_transient};
 use crate::status::{Inspector, MemberRole};
 use futures::future::join_all;
 use rusd_client::pb::sites::{AddStandbyRequest, RecordSwitchRequest, SetRoleRequest};
@@ -22,19 +22,6 @@ const RETRY_TIMEOUT: Duration = Duration::from_secs(60);
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 /// How often the reason for the wait is printed.
 const REPORT_INTERVAL: Duration = Duration::from_secs(4);
-/// Errors from members that have been connected for less than five seconds, or have just elected a
-/// leader.
-const TRANSIENT_ERRORS: [&str; 8] = [
-    "etcdserver: unhealthy cluster",
-    "etcdserver: leader changed",
-    "etcdserver: no leader",
-    "etcdserver: not leader",
-    "etcdserver: too many requests",
-    "etcdserver: request timed out",
-    "etcdserver: request timed out, possibly due to previous leader failure",
-    "etcdserver: request timed out, possibly due to connection lost",
-];
-
 /// The error for a promotion that is premature.
 pub(super) const NOT_READY: &str =
     "etcdserver: can only promote a learner member which is in sync with leader";
@@ -195,13 +182,6 @@ async fn retry_until_listed<T>(
     }
 }
 
-/// Whether a retry may succeed.
-pub fn is_transient(failure: &RpcError) -> bool {
-    failure.is_timeout
-        || failure.code == Code::Unavailable
-        || TRANSIENT_ERRORS.contains(&&failure.text[..])
-}
-
 #[test]
 fn urls_are_compared_as_members_compare_them() {
     let urls = |text: &str| text.split(',').map(str::to_owned).collect::<Vec<_>>();
@@ -217,16 +197,4 @@ fn existing_member_is_not_taken_for_the_new_one() {
         |members: &[Member]| find_new_member(members, &urls, &[1, 2]).map(|member| member.id);
     assert_eq!(found(&[member(2)]), None);
     assert_eq!(found(&[member(2), member(3)]), Some(3));
-}
-
-#[test]
-fn only_transient_errors_are_retried() {
-    let failure = |code, text: &str| RpcError::new(code, text);
-    assert!(is_transient(&failure(Code::Unavailable, "etcdserver: unhealthy cluster")));
-    assert!(is_transient(&RpcError::timed_out("it hangs".into())));
-    assert!(!is_transient(&failure(
-        Code::FailedPrecondition,
-        "etcdserver: re-configuration failed due to not enough started members"
-    )));
-    assert!(!is_transient(&failure(Code::PermissionDenied, "etcdserver: permission denied")));
 }

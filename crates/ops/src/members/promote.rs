@@ -5,9 +5,9 @@
 //! any point, also beside another one. Safety does not depend on it, because the members check each
 //! step themselves.
 
-use super::change::{is_transient, record_switch, set_role};
+use super::change::{record_switch, set_role};
 use super::preflight::{Preflight, has_name};
-use super::target::Target;
+use super::target::{Target, is_transient};
 use super::{ADD_YES, FAILURE_DETECTION_TIMEOUT, YES, member_spec, refusal, say, voters_change};
 use crate::prompt::confirm;
 use crate::status::{

@@ -1,8 +1,8 @@
 //! `rusd switch`: moves the votes to other members, by one membership change at a time.
 //!
 //! The command names the result and not the direction, so after an interruption the member list
-//! shows what is left to do. No member knows its site: the command takes the voters for one, and the
-//! standbys for the other. Halfway that is wrong, so it first leaves both sets with the members.
+//! shows what is left to do. No member knows its site: the command takes the voters for one, and
+//! the standbys for the other. Halfway that is wrong, so it first tells the members both sets.
 
 use super::preflight::has_name;
 use super::target::Target;
@@ -174,7 +174,7 @@ fn plan<'a>(cluster: &'a Cluster, words: &[String]) -> Result<Plan<'a>, String> 
     Ok(plan)
 }
 
-/// Waits until a standby has every write from before `since`. That also proves its link to a quorum.
+/// Waits until a standby has every write from before `since`. That proves its link to a quorum.
 async fn check_caught_up(inspector: &Inspector, member: &Member, since: Instant) -> Outcome {
     let endpoint = member.endpoint.as_deref().unwrap_or_default();
     let caught_up = async {

@@ -3,16 +3,28 @@
 //! The operator's endpoints may list both sites, hung members and members that have left. A client
 //! of all of them would use whichever connects first, and its errors would name none.
 
-use super::change::is_transient;
 use crate::status::{Cluster, Inspector, Member};
 use rusd_ctl::client::{Client, Deadline, NO_RESPONSE, RpcError};
 use std::cell::{Cell, RefCell};
 use std::fmt;
 use std::time::Duration;
 use tokio::time::{Instant, timeout};
+use tonic::Code;
 
 /// Timeout of one request, and of the login before it. Removing the leader includes a transfer.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
+/// Errors from members that have been connected for less than five seconds, or have just elected a
+/// leader.
+const TRANSIENT_ERRORS: [&str; 8] = [
+    "etcdserver: unhealthy cluster",
+    "etcdserver: leader changed",
+    "etcdserver: no leader",
+    "etcdserver: not leader",
+    "etcdserver: too many requests",
+    "etcdserver: request timed out",
+    "etcdserver: request timed out, possibly due to previous leader failure",
+    "etcdserver: request timed out, possibly due to connection lost",
+];
 
 /// One member at a time gets the requests. After a transient failure, the next one does.
 pub struct Target<'a> {
@@ -82,4 +94,23 @@ impl<'a> Target<'a> {
             Failure { endpoint: endpoint.clone(), error }
         })
     }
+}
+
+/// Whether a retry may succeed.
+pub fn is_transient(failure: &RpcError) -> bool {
+    failure.is_timeout
+        || failure.code == Code::Unavailable
+        || TRANSIENT_ERRORS.contains(&&failure.text[..])
+}
+
+#[test]
+fn only_transient_errors_are_retried() {
+    let failure = |code, text: &str| RpcError::new(code, text);
+    assert!(is_transient(&failure(Code::Unavailable, "etcdserver: unhealthy cluster")));
+    assert!(is_transient(&RpcError::timed_out("it hangs".into())));
+    assert!(!is_transient(&failure(
+        Code::FailedPrecondition,
+        "etcdserver: re-configuration failed due to not enough started members"
+    )));
+    assert!(!is_transient(&failure(Code::PermissionDenied, "etcdserver: permission denied")));
 }

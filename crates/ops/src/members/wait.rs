@@ -1,8 +1,8 @@
 //! Waits for a new member to start and catch up, promotes it if necessary, and reports progress.
 
 use super::POLL_INTERVAL;
-use super::change::{NOT_READY, is_transient};
-use super::target::{Failure, Target};
+use super::change::NOT_READY;
+use super::target::{Failure, Target, is_transient};
 use crate::status::{Inspector, Listing, MemberRole, own_urls};
 use rusd_client::pb::{Member, MemberPromoteRequest};
 use rusd_ctl::client::{http_get, method};

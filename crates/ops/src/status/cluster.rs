@@ -313,8 +313,8 @@ async fn linearizable_members(
 }
 
 /// Queries each reachable member again, once it should have applied what was committed at the first
-/// probe, and fetches its KV hash. A standby may be hours behind, at a revision that the voters have
-/// compacted. So it is hashed at their revision, if it has that.
+/// probe, and fetches its KV hash. A standby may be hours behind, at a revision that the voters
+/// have compacted. So it is hashed at their revision, if it has that.
 async fn compare(
     seen: &[Option<&ProbeResult>],
     are_awaited: &[bool],
