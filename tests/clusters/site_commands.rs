@@ -241,8 +241,9 @@ async fn in_a_split_brain_each_command_stays_with_its_endpoints() {
     cluster.terminate(0).await;
     let note = status(&urls(&cluster, &[0, 1]), "", |report| {
         (report["is_well"] == true).then(|| report["notes"].to_string())
-    });
-    assert!(note.await.contains("rusd rejoin --standby"));
+    })
+    .await;
+    assert!(note.contains("rusd rejoin --standby"));
 }
 
 #[tokio::test(flavor = "multi_thread")]
