@@ -156,7 +156,7 @@ async fn transfer_leadership(server: &Server) {
         .state
         .members()
         .iter()
-        .any(|member| member.id != server.identity.member_id && !member.is_learner);
+        .any(|member| member.id != server.identity.member_id && member.role().has_vote());
     if !is_leader || !others {
         return;
     }

@@ -239,11 +239,12 @@ async fn leader_wait_reason(server: &Server) -> WaitReason {
         (server.identity.member_id, server.state.members(), &server.consensus.links().table);
     let record = |id: u64| members.iter().find(|member| member.id == id);
     let mut others = table.ids();
-    others.retain(|id| *id != me && record(*id).is_none_or(|member| !member.is_learner));
+    others.retain(|id| *id != me && record(*id).is_none_or(|member| member.role().has_vote()));
     others.sort_unstable();
     let missing: Vec<u64> =
         others.iter().copied().filter(|id| server.members.presence().seen(*id).is_none()).collect();
-    let voters = others.len() + usize::from(record(me).is_none_or(|member| !member.is_learner));
+    let voters =
+        others.len() + usize::from(record(me).is_none_or(|member| member.role().has_vote()));
     let (reachable, needed) = (voters - missing.len(), voters / 2 + 1);
     let details = if missing.is_empty() {
         String::new()

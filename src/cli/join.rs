@@ -387,6 +387,7 @@ fn ensure_membership(config: &Config, flags: &[String]) -> Result<(), String> {
              was changed"
         ));
     }
+    let mut was_standby = false;
     if let Some(former) = former {
         let id = format!("{:x}", former.id);
         if !is_true(REPLACES_VARIABLE) {
@@ -408,13 +409,17 @@ fn ensure_membership(config: &Config, flags: &[String]) -> Result<(), String> {
             "rusd join: {name} has lost its data; replacing member {id}\n"
         ));
         wait_for_a_peer(config, &members, false)?;
+        if former.is_learner {
+            let listing = cluster().listing().map_err(|error| error.to_string())?;
+            was_standby = listing.standbys.contains(&former.id);
+        }
         remove(&cluster(), former.id)
             .map_err(|error| format!("failed to remove member {id}: {error}"))?;
     }
     wait_for_a_peer(config, &members, false)?;
     let has_votes =
         members.iter().any(|it| !it.is_learner && stateful_set(pod(it)) == stateful_set(name));
-    let add = || match is_true(TWO_SITES_VARIABLE) && !has_votes {
+    let add = || match if is_true(TWO_SITES_VARIABLE) { !has_votes } else { was_standby } {
         true => cluster().add_standby(name, &config.advertise_peer_urls.join(",")),
         false => cluster().member_add(&config.advertise_peer_urls),
     };

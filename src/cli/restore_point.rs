@@ -193,7 +193,8 @@ impl Chosen {
     fn has_running_peer(&self, state: &Recovered) -> bool {
         let Some(config) = &self.member else { return false };
         let given = config.initial_cluster.iter().map(|(name, urls)| (name, urls));
-        let saved = state.image.members.iter().map(|member| (&member.name, &member.peer_urls));
+        let voters = state.image.members.iter().filter(|member| member.role().has_vote());
+        let saved = voters.map(|member| (&member.name, &member.peer_urls));
         given
             .chain(saved.filter(|_| !self.has_other_members))
             .any(|(name, urls)| *name != config.name && is_listening(urls))

@@ -257,3 +257,32 @@ fn files_are_created_private() {
         );
     }
 }
+
+/// Code that tests one flag of a record treats alike the roles that it has not considered.
+#[test]
+fn a_members_role_is_read_through_its_type() {
+    let roots = [
+        "src/boot",
+        "storage/src",
+        "network/src",
+        "crates/server/src",
+        "crates/backup/src",
+        "crates/snapshot/src",
+        "crates/frontend/src",
+    ];
+    for (path, text) in roots.iter().flat_map(|root| sources(root)) {
+        for holder in ["record", "member"] {
+            for flag in ["is_learner", "pending_voter", "is_standby"] {
+                // `MemberJson` is etcd's form of a record, and the frontend has a method by that name.
+                let allowed =
+                    ["crates/snapshot/src/contents.rs", "crates/frontend/src/http/health.rs"];
+                let word = format!("{holder}.{flag}");
+                let is_used = code(&text).any(|line| line.contains(&word));
+                assert!(
+                    !is_used || allowed.contains(&&path[..]),
+                    "{path}: use `role()`, not {word}"
+                );
+            }
+        }
+    }
+}

@@ -3,7 +3,7 @@
 use super::etcdserverpb as pb;
 use super::mvccpb;
 use pb::response_op;
-use rusd_storage::command::{MemberRecord, Response};
+use rusd_storage::command::{MemberRecord, MemberRole, Response};
 use rusd_storage::{KeyValue, RangeResult};
 
 impl From<KeyValue> for mvccpb::KeyValue {
@@ -81,13 +81,20 @@ pub fn members(records: Vec<MemberRecord>) -> Vec<pb::Member> {
 
 impl From<MemberRecord> for pb::Member {
     fn from(record: MemberRecord) -> Self {
+        let role = record.role();
         Self {
             id: record.id,
             name: record.name,
             peer_ur_ls: record.peer_urls,
-            // Some clients use every listed URL, and must not discover a standby.
-            client_ur_ls: if record.is_standby { Vec::new() } else { record.client_urls },
-            is_learner: record.is_learner && !record.pending_voter,
+            client_ur_ls: match role {
+                // Some clients use every listed URL, and must not discover a standby.
+                MemberRole::Standby => Vec::new(),
+                MemberRole::Voter
+                | MemberRole::PendingVoter
+                | MemberRole::Learner
+                | MemberRole::Canary => record.client_urls,
+            },
+            is_learner: !role.is_listed_as_voter(),
         }
     }
 }

@@ -6,11 +6,13 @@
 //! |---|---|
 //! | the operator gives a list | that list |
 //! | etcd wrote the backup, and `--initial-cluster` has other URLs | refused, unless all moved |
-//! | the backup lists this host's peer URLs | the backup's |
+//! | the backup lists this host's peer URLs as a voter's | the backup's |
+//! | it lists this host without a vote | refused |
 //! | `--initial-cluster` has the backup's names, all at new URLs | `--initial-cluster` |
 //! | otherwise, or if this host's newer data lack one of them | refused, with the lists |
 //! | the members that they leave out could be a quorum | refused, with the lists |
 //!
+//! Only voters count as members here, so that a restore gives no standby or learner a vote.
 //! A host's own data only cause a refusal, because other hosts may have lost theirs.
 
 use rusd_config::urls::{Cluster, cluster_text};
@@ -19,8 +21,8 @@ use rusd_identity::bootstrap::{
     BootstrapError, DEFAULT_TOKEN, InitialClusterFlags, same_urls, was_bootstrapped_with,
 };
 use rusd_identity::{StoredIdentity, member_id};
-use rusd_storage::command::MemberRecord;
 use rusd_storage::command::state::Image;
+use rusd_storage::command::{MemberRecord, MemberRole};
 use std::cmp::Ordering;
 
 /// What a host knows about the members, besides its `--initial-cluster`.
@@ -74,6 +76,13 @@ pub enum MembersError {
          with one. Set that of the first hosts, or {DEFAULT_TOKEN} if they have none"
     )]
     NoToken,
+    #[error(
+        "in the backup this host is a {role}, and a restored cluster has only the voters ({}). \
+         Restore those, and then add this host again. To restore on other hosts instead, name them \
+         on each with --members=NAME=URL,...",
+        cluster_text(.saved)
+    )]
+    NoVote { role: &'static str, saved: Cluster },
     /// The others would still have a quorum, and both clusters would accept writes.
     #[error(
         "with --force-new-cluster this member would remove the others at its next start. Remove \
@@ -93,21 +102,20 @@ impl MemberChoice {
         is_from_etcd: bool,
         local_revision: Ordering,
     ) -> Result<StoredIdentity, MembersError> {
+        let mut listed = flags.cluster.to_vec();
         let mut cluster = if self.is_given {
             flags.verify()?;
-            flags.cluster.to_vec()
+            listed.clone()
         } else {
-            self.choose(flags, backup, local_revision)?
+            listed.retain(|(name, urls)| without_vote(&backup.members, name, urls).is_none());
+            self.choose(flags, &listed, backup, local_revision)?
         };
         let is_listed = || {
-            cluster.len() == flags.cluster.len()
-                && flags.cluster.iter().all(|(_, urls)| position(&cluster, urls).is_some())
+            cluster.len() == listed.len()
+                && listed.iter().all(|(_, urls)| position(&cluster, urls).is_some())
         };
         if is_from_etcd && !is_listed() {
-            return Err(MembersError::Unconfirmed {
-                listed: flags.cluster.to_vec(),
-                saved: cluster,
-            });
+            return Err(MembersError::Unconfirmed { listed, saved: cluster });
         }
         if cluster.len() > 1 && self.is_forced {
             return Err(MembersError::Forced);
@@ -124,28 +132,39 @@ impl MemberChoice {
         Ok(StoredIdentity { member_id: member_id(&cluster[own].1, token, None), ..stored })
     }
 
+    /// `listed` is `--initial-cluster` without the members that have no vote in the backup.
     fn choose(
         &self,
         flags: &InitialClusterFlags<'_>,
+        listed: &Cluster,
         backup: &Image,
         local_revision: Ordering,
     ) -> Result<Cluster, MembersError> {
-        let saved = started(&backup.members);
+        let saved = started_voters(&backup.members);
+        let role =
+            without_vote(&backup.members, flags.name, flags.advertised).map(MemberRole::name);
         let chosen = if position(&saved, flags.advertised).is_some() {
             Some(saved.clone())
-        } else if have_all_moved(&saved, flags.cluster) {
+        } else if role.is_none() && have_all_moved(&saved, listed) {
             flags.verify()?;
-            Some(flags.cluster.to_vec())
+            Some(listed.clone())
         } else {
             None
         };
         // A membership change creates no revision.
         let has_removed = backup.members.iter().any(|it| self.local.removed.contains(&it.id));
         let is_newer = local_revision.is_gt() || (local_revision.is_eq() && has_removed);
-        let current = started(&self.local.members);
-        if is_newer && position(&current, flags.advertised).is_some() {
-            let remains =
-                |urls: &[String]| self.local.members.iter().any(|it| it.peer_urls == urls);
+        let current = started_voters(&self.local.members);
+        let votes_now = position(&current, flags.advertised).is_some();
+        if let Some(role) = role.filter(|_| !(is_newer && votes_now)) {
+            return Err(MembersError::NoVote { role, saved });
+        }
+        let is_known = || without_vote(&self.local.members, flags.name, flags.advertised).is_some();
+        if is_newer && (votes_now || is_known()) {
+            let remains = |urls: &[String]| {
+                let mut members = self.local.members.iter();
+                members.any(|it| it.peer_urls == urls && it.role().is_listed_as_voter())
+            };
             return chosen
                 .filter(|chosen| chosen.iter().all(|(_, urls)| remains(urls)))
                 .filter(|chosen| !omits_quorum(chosen, &current))
@@ -154,9 +173,19 @@ impl MemberChoice {
         let evidence = "this host's --initial-cluster, which may be outdated";
         let is_confirmed = local_revision.is_eq() && cluster_text(&current) == cluster_text(&saved);
         chosen
-            .filter(|chosen| is_confirmed || !omits_quorum(chosen, flags.cluster))
-            .ok_or(MembersError::Changed { evidence, current: flags.cluster.to_vec(), saved })
+            .filter(|chosen| is_confirmed || !omits_quorum(chosen, listed))
+            .ok_or(MembersError::Changed { evidence, current: listed.clone(), saved })
     }
+}
+
+/// The role of this host among `members`, if it is known to have no vote. A host that has moved is
+/// known by its name.
+fn without_vote(members: &[MemberRecord], name: &str, urls: &[String]) -> Option<MemberRole> {
+    let all = Cluster::from_iter(members.iter().map(|it| (String::new(), it.peer_urls.clone())));
+    let named =
+        || members.iter().filter(|it| it.name == name).max_by_key(|it| it.role().has_vote());
+    let member = position(&all, urls).map(|at| &members[at]).or_else(named)?;
+    Some(member.role()).filter(|role| !role.has_vote())
 }
 
 /// Whether `chosen` is a minority of `all`. The others could serve beside it under another cluster
@@ -168,8 +197,8 @@ fn omits_quorum(chosen: &Cluster, all: &[(String, Vec<String>)]) -> bool {
 
 /// Omits members that were added but never started, and so have no name. They may not exist, and
 /// would raise the quorum.
-fn started(members: &[MemberRecord]) -> Cluster {
-    let named = members.iter().filter(|member| !member.name.is_empty());
+fn started_voters(members: &[MemberRecord]) -> Cluster {
+    let named = members.iter().filter(|it| it.role().has_vote() && !it.name.is_empty());
     named.map(|member| (member.name.clone(), member.peer_urls.clone())).collect()
 }
 
@@ -214,7 +243,7 @@ mod tests {
     }
 
     fn text(list: &str) -> String {
-        cluster_text(&started(&records(list, "")))
+        cluster_text(&started_voters(&records(list, "")))
     }
 
     /// Restores the first member of `listed`. Returns the members, or the refusal.
@@ -224,7 +253,7 @@ mod tests {
         members: Vec<MemberRecord>,
         local_revision: Ordering,
     ) -> Result<String, MembersError> {
-        let cluster = started(&records(listed, ""));
+        let cluster = started_voters(&records(listed, ""));
         let (name, advertised) = &cluster[0];
         let flags = InitialClusterFlags { name, advertised, cluster: &cluster };
         let backup = Image { members, ..Image::default() };
@@ -283,6 +312,32 @@ mod tests {
             ("a9", "", Ordering::Greater),
         ] {
             assert_eq!(restore(local, removed, revision).expect(local), text("a1 b2 c3"));
+        }
+    }
+
+    #[test]
+    fn only_the_voters_of_a_backup_are_restored() {
+        let with_roles = |voters: &str, others: &str, role| {
+            let others = records(others, "").into_iter().map(|it| it.with_role(role));
+            Vec::from_iter(records(voters, "").into_iter().chain(others))
+        };
+        for role in [MemberRole::PendingVoter, MemberRole::Learner, MemberRole::Standby] {
+            let saved = || with_roles("a1", "d4 e5 f6", role);
+            let empty = |listed| restore(&MemberChoice::default(), listed, saved(), Ordering::Less);
+            for (listed, expected) in [("a1", "a1"), ("a1 d4 e5 f6", "a1"), ("a7 d8 e9", "a7")] {
+                assert_eq!(empty(listed).expect(listed), text(expected));
+            }
+            for listed in ["d4 a1", "d8 a7"] {
+                assert!(matches!(empty(listed), Err(MembersError::NoVote { .. })), "{listed}");
+            }
+        }
+        // The sites were switched after the backup, so neither may assume which one is meant.
+        let members = with_roles("d4", "a1", MemberRole::Standby);
+        let local = LocalMembers { members, ..LocalMembers::default() };
+        let choice = MemberChoice { local, ..MemberChoice::default() };
+        for listed in ["a1", "d4 a1"] {
+            let saved = with_roles("a1", "d4", MemberRole::Standby);
+            assert_eq!(advised(restore(&choice, listed, saved, Ordering::Greater)), text("d4"));
         }
     }
 

@@ -24,7 +24,11 @@ pub async fn run(canary: &Canary) -> CanaryError {
             return CanaryError::DiskFull(server.config.data_dir.clone());
         }
         if !warned.is_within(WARNING_INTERVAL)
-            && server.state.members().iter().any(|member| member.id == me && !member.is_learner)
+            && server
+                .state
+                .members()
+                .iter()
+                .any(|member| member.id == me && member.role().has_vote())
         {
             warned.touch();
             tracing::warn!(
@@ -46,7 +50,7 @@ pub async fn run(canary: &Canary) -> CanaryError {
 async fn is_migrated(server: &Server) -> bool {
     let dialer = &server.consensus.links().dialer;
     let mut voters = server.state.members();
-    voters.retain(|member| !member.is_learner);
+    voters.retain(|member| member.role().has_vote());
     let mut migrated = 0;
     for voter in &voters {
         if let Some(cluster) = remote::first(dialer, &voter.peer_urls, PROBE_INTERVAL).await

@@ -102,7 +102,8 @@ pub async fn describe_members(server: &Server) -> Descriptions {
         let received = server.peer_status.responses.lock().get(&id).map(|(at, _)| *at);
         is_queried(server, id) && received.is_none_or(|at| at.elapsed() + WAIT_TIMEOUT >= CACHE_TTL)
     };
-    let is_first = server.state.members().iter().any(|member| is_awaited(member.id));
+    let is_first =
+        !server.state.all_members(|it| !it.role().may_be_awaited() || !is_awaited(it.id));
     // Late peers are reported from the cache.
     let timeout = if is_first { FIRST_WAIT_TIMEOUT } else { WAIT_TIMEOUT };
     let _ = tokio::time::timeout(timeout, done.cancelled()).await;

@@ -108,7 +108,7 @@ impl StateRoster {
         self.has_joined.store(true, Ordering::Release);
     }
 
-    /// Tracks the applied membership: ids, peer URLs and this member's learner status. Runs until
+    /// Tracks the applied membership: ids, peer URLs and this member's role. Runs until
     /// the state is dropped.
     pub async fn follow(self: Arc<Self>, consensus: Arc<Consensus>) {
         let mut changed = self.state.members_changed();
@@ -117,8 +117,7 @@ impl StateRoster {
             self.refresh();
             let members = self.state.members();
             let own = members.iter().find(|record| record.id == consensus.member_id());
-            consensus.set_standby(own.is_some_and(|record| record.is_standby));
-            consensus.set_learner(own.map(|record| record.is_learner && !record.pending_voter));
+            consensus.role.update(|sources| sources.by_record = own.map(MemberRecord::role));
             let links = consensus.links();
             links
                 .table

@@ -6,7 +6,7 @@ use rusd_config::names::{ETCD_VERSION, major_minor};
 use rusd_etcdfiles::schema::{self, Revision};
 use rusd_storage::LogPosition;
 use rusd_storage::command::state::{AlarmMember, Auth, Image, Lease, Role, User};
-use rusd_storage::command::{MemberRecord, Permission};
+use rusd_storage::command::{MemberRecord, MemberRole, Permission};
 use serde_json::json;
 
 /// Callback that receives each key and value of one bucket.
@@ -201,8 +201,15 @@ fn member_key(id: u64) -> Vec<u8> {
 
 fn member_json(member: &MemberRecord) -> String {
     let mut json = json!({"id": member.id, "peerURLs": member.peer_urls});
-    if member.is_learner && !member.pending_voter {
-        json["isLearner"] = true.into();
+    // etcd knows only the first of these flags, and ignores the others.
+    let flags: &[&str] = match member.role() {
+        MemberRole::Voter => &[],
+        MemberRole::PendingVoter => &["isPendingVoter"],
+        MemberRole::Learner | MemberRole::Canary => &["isLearner"],
+        MemberRole::Standby => &["isLearner", "isStandby"],
+    };
+    for flag in flags {
+        json[flag] = true.into();
     }
     if !member.name.is_empty() {
         json["name"] = member.name.clone().into();

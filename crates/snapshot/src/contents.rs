@@ -9,7 +9,7 @@ use rusd_config::names::{ETCD_VERSION, major_minor};
 use rusd_etcdfiles::bolt::read::{Database, ReadError};
 use rusd_etcdfiles::schema::{self, Revision};
 use rusd_storage::command::state::{AlarmMember, Auth, Image, Lease, Role, User};
-use rusd_storage::command::{MemberRecord, Permission};
+use rusd_storage::command::{MemberRecord, MemberRole, Permission};
 use rusd_storage::{KeyValue, REVISION_MAX, Record, SUB_MAX};
 use serde::Deserialize;
 
@@ -69,6 +69,12 @@ pub struct MemberJson {
     /// Whether it is a learner.
     #[serde(rename = "isLearner")]
     pub is_learner: bool,
+    /// Only rusd writes this. etcd takes such a member for a voter.
+    #[serde(rename = "isPendingVoter")]
+    pub is_pending_voter: bool,
+    /// Only rusd writes this. In a snapshot of release 0.5.0 a standby is a learner.
+    #[serde(rename = "isStandby")]
+    pub is_standby: bool,
     /// The member's name; empty until it has started.
     pub name: String,
     /// The advertised client URLs; empty until it has started.
@@ -87,9 +93,12 @@ struct DowngradeJson {
 
 impl From<MemberJson> for MemberRecord {
     fn from(member: MemberJson) -> Self {
-        let MemberJson { id, mut peer_urls, is_learner, name, client_urls } = member;
+        let is_pending = member.is_pending_voter;
+        let role =
+            MemberRole::from_flags(member.is_learner || is_pending, is_pending, member.is_standby);
+        let MemberJson { id, mut peer_urls, name, client_urls, .. } = member;
         peer_urls.sort();
-        Self { id, name, peer_urls, client_urls, is_learner, ..Self::default() }
+        Self { id, name, peer_urls, client_urls, ..Self::default() }.with_role(role)
     }
 }
 

@@ -43,8 +43,12 @@ impl raft::ResultSink for NullSink {
 
 /// Adds openraft's membership, derived from the member records, and marks the state as imported.
 pub fn with_membership(image: Image, at: LogPosition) -> Image {
-    let voters =
-        image.members.iter().filter(|member| !member.is_learner).map(|member| member.id).collect();
+    let voters = image
+        .members
+        .iter()
+        .filter(|member| member.role().has_vote())
+        .map(|member| member.id)
+        .collect();
     let node = |member: &MemberRecord| Node { id: member.id, peer_urls: member.peer_urls.clone() };
     let membership = Membership {
         configs: vec![Voters { ids: voters }],

@@ -5,7 +5,7 @@
 //! incarnation as its only voter. The logs no longer change, so all operators choose the same one.
 
 use super::quorum;
-use rusd_storage::command::MemberRecord;
+use rusd_storage::command::{MemberRecord, MemberRole};
 use rusd_storage::types::LogPosition;
 
 /// How many standbys may be added to a cluster.
@@ -30,11 +30,12 @@ pub fn may_promote(
     responds: &dyn Fn(u64) -> bool,
 ) -> Result<(), PromotionRefusal> {
     // One that has never joined has nothing to begin with.
-    let standbys = || members.iter().filter(|it| it.is_standby && it.data_dir_id != 0);
+    let standbys =
+        || members.iter().filter(|it| it.role() == MemberRole::Standby && it.data_dir_id != 0);
     if !ids.contains(&me) || standbys().all(|it| it.id != me) {
         return Err(PromotionRefusal::NoStandby);
     }
-    let voters = || members.iter().filter(|it| !it.is_learner);
+    let voters = || members.iter().filter(|it| it.role().has_vote());
     // A list that lags may show a chosen standby as the voter that it was.
     let responding = voters().filter(|it| !ids.contains(&it.id) && responds(it.id));
     if responding.count() >= quorum(voters().count()) {

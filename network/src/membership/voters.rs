@@ -10,7 +10,7 @@
 //! The strict checks count the listed voters, so their results match etcd's.
 
 use super::quorum;
-use rusd_storage::command::MemberRecord;
+use rusd_storage::command::{MemberRecord, MemberRole};
 
 /// Why the strict check rejects a change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -33,7 +33,11 @@ pub struct Voters<'a> {
 
 /// Whether the member is listed as a voter.
 pub fn is_voter(record: &MemberRecord) -> bool {
-    !record.is_learner || record.pending_voter
+    record.role().is_listed_as_voter()
+}
+
+fn is_pending(record: &MemberRecord) -> bool {
+    record.role() == MemberRole::PendingVoter
 }
 
 /// Whether the member has ever started. It publishes its name when it does.
@@ -90,7 +94,7 @@ impl Voters<'_> {
         let others = || self.voters().filter(|record| record.id != id);
         let healthy = others().filter(|record| (self.connected)(record.id)).count();
         healthy >= quorum(self.voters().count())
-            && others().all(|record| record.data_dir_id != 0 && !record.pending_voter)
+            && others().all(|record| record.data_dir_id != 0 && !is_pending(record))
     }
 
     fn others_keep_a_quorum(&self, id: u64) -> Result<(), UnsafeChange> {
@@ -115,7 +119,7 @@ impl Voters<'_> {
 
     /// The ids of the members that vote in Raft.
     fn effective_voters(&self) -> impl Iterator<Item = u64> {
-        self.members.iter().filter(|record| !record.is_learner).map(|record| record.id)
+        self.members.iter().filter(|record| record.role().has_vote()).map(|record| record.id)
     }
 
     /// Whether a quorum of these voters is linked.
@@ -138,7 +142,7 @@ impl Voters<'_> {
         removal: Option<u64>,
     ) -> Option<u64> {
         let pending =
-            || self.members.iter().filter(|record| record.pending_voter).map(|record| record.id);
+            || self.members.iter().filter(|record| is_pending(record)).map(|record| record.id);
         let best = pending()
             .filter(|id| Some(*id) != removal)
             .max_by_key(|id| (caught_up(*id), (self.linked)(*id)))?;

@@ -232,7 +232,9 @@ impl State {
     }
     /// Whether the member with this id is a standby.
     pub fn is_standby(&self, id: u64) -> bool {
-        !self.all_members(|member| member.id != id || !member.is_standby)
+        !self.all_members(|member| {
+            member.id != id || member.role() != crate::command::MemberRole::Standby
+        })
     }
     /// Where this member's Raft log holds value deltas.
     pub fn delta_entries(&self) -> &DeltaEntries {

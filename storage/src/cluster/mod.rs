@@ -8,7 +8,9 @@ mod origin;
 
 pub use origin::{IMPORTS_BEGIN, Origin};
 
-use crate::command::{ChangeMember, MemberRecord, PublishMember, change_member::Change};
+use crate::command::{
+    ChangeMember, MemberRecord, MemberRole, PublishMember, change_member::Change,
+};
 use crate::error::Rejection;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -46,12 +48,14 @@ impl Cluster {
             }
             Some(Change::Promote(id)) => Ok(vec![self.promote(*id)?]),
             Some(Change::KeepOnly(id)) => self.keep_only(&[*id]),
-            Some(Change::Demote(id)) => Ok(vec![self.set_standby(*id, true)?]),
-            Some(Change::Activate(id)) => Ok(vec![self.set_standby(*id, false)?]),
+            Some(Change::Demote(id)) => Ok(vec![self.set_role(*id, MemberRole::Standby)?]),
+            Some(Change::Activate(id)) => Ok(vec![self.set_role(*id, MemberRole::Voter)?]),
             Some(Change::KeepSite(site)) => {
                 let mut deltas = self.keep_only(&site.ids)?;
                 for id in &site.ids {
-                    deltas.push(self.set_standby(*id, *id != site.voter)?);
+                    let role =
+                        if *id == site.voter { MemberRole::Voter } else { MemberRole::Standby };
+                    deltas.push(self.set_role(*id, role)?);
                 }
                 Ok(deltas)
             }
@@ -66,20 +70,17 @@ impl Cluster {
     }
 
     fn promote(&mut self, id: u64) -> Result<MemberDelta, Rejection> {
-        self.must_exist(id)?;
-        let record = self.members.get_mut(&id).ok_or(Rejection::MemberNotFound)?;
-        if record.is_standby || (!record.is_learner && !record.pending_voter) {
-            return Err(Rejection::MemberNotLearner);
+        match self.members.get(&id).ok_or(Rejection::MemberNotFound)?.role() {
+            MemberRole::PendingVoter | MemberRole::Learner | MemberRole::Canary => {
+                self.set_role(id, MemberRole::Voter)
+            }
+            MemberRole::Voter | MemberRole::Standby => Err(Rejection::MemberNotLearner),
         }
-        record.is_learner = false;
-        record.pending_voter = false;
-        Ok(MemberDelta::Member(record.clone()))
     }
 
-    fn set_standby(&mut self, id: u64, is_standby: bool) -> Result<MemberDelta, Rejection> {
+    fn set_role(&mut self, id: u64, role: MemberRole) -> Result<MemberDelta, Rejection> {
         let record = self.members.get_mut(&id).ok_or(Rejection::MemberNotFound)?;
-        (record.is_standby, record.is_learner, record.pending_voter) =
-            (is_standby, is_standby, false);
+        record.set_role(role);
         Ok(MemberDelta::Member(record.clone()))
     }
 

@@ -1,4 +1,4 @@
-//! How a member's record encodes its role. No other code reads or sets those flags.
+//! How a member's record encodes its role. No other code reads those flags.
 
 use super::MemberRecord;
 pub use rusd_role::MemberRole;

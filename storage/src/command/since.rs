@@ -54,7 +54,9 @@ pub fn since(command: &Command) -> u32 {
         Command::DeltaTxn(delta) => delta.txn.iter().map(txn_since).fold(DELTAS_SINCE, u32::max),
         Command::Alarm(alarm) => alarm_since(alarm),
         Command::ChangeMember(change) => match &change.change {
-            Some(Change::Add(record)) if record.is_standby => STANDBYS_SINCE,
+            Some(Change::Add(record)) if record.role() == super::MemberRole::Standby => {
+                STANDBYS_SINCE
+            }
             Some(Change::Demote(_) | Change::Activate(_) | Change::KeepSite(_)) => STANDBYS_SINCE,
             Some(
                 Change::Add(_)

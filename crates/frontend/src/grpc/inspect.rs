@@ -12,8 +12,8 @@ use rusd_config::names::alarm_name;
 use rusd_server::overview;
 use rusd_server::prefix_stats::{self, PartitionStats};
 use rusd_server::requests::quota;
-use rusd_storage::command::MemberRecord;
 use rusd_storage::command::state::AlarmMember;
+use rusd_storage::command::{MemberRecord, MemberRole};
 use rusd_transport::Address;
 use rusd_watch::client_stats::{Client, ClientCounter, RequestGroup};
 use std::collections::HashMap;
@@ -133,12 +133,12 @@ impl Inspect for Api {
             let page = rusd_health::HttpResponse { text: figures.metrics, date_secs: None };
             pb::MemberState {
                 id: member.id,
-                is_standby: member.is_standby,
+                is_standby: member.role() == MemberRole::Standby,
+                is_learner: !member.role().is_listed_as_voter(),
                 lag_millis: rusd_health::standby_lag_secs(&page)
                     .map_or(0, |secs| (secs * 1000.0).ceil() as u64),
                 name: member.name,
                 client_urls: member.client_urls,
-                is_learner: member.is_learner && !member.pending_voter,
                 answers,
                 version: figures.rusd_version,
                 applied_index: figures.applied_index,

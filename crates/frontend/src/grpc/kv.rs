@@ -22,7 +22,9 @@ use rusd_server::requests::quota;
 use rusd_storage::KeyValue;
 use rusd_storage::Rejection;
 use rusd_storage::apply::ranges;
-use rusd_storage::command::{self, Compact, DeleteRange, Put, Range, proposal::Command};
+use rusd_storage::command::{
+    self, Compact, DeleteRange, MemberRole, Put, Range, proposal::Command,
+};
 use rusd_storage::raft::run_blocking;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -370,11 +372,13 @@ impl Api {
         if serializable {
             return Ok(self.catch_up_to(revision).await?);
         }
-        let consensus = &self.server.consensus;
-        if consensus.is_learner() && !consensus.is_standby() && !self.server.config.canary {
-            return Err(status::not_for_learner());
+        match self.server.consensus.role() {
+            MemberRole::Learner => Err(status::not_for_learner()),
+            MemberRole::Voter
+            | MemberRole::PendingVoter
+            | MemberRole::Standby
+            | MemberRole::Canary => Ok(self.server.read.linearizable().await?),
         }
-        Ok(self.server.read.linearizable().await?)
     }
 
     /// Waits until this member has `revision`, or is sure that no member had it when the call was

@@ -308,7 +308,7 @@ async fn members(State(server): State<Arc<Server>>) -> Response {
         .map(|member| {
             let mut json =
                 json!({"id": member.id, "peerURLs": member.peer_urls, "name": member.name});
-            if member.is_learner && !member.pending_voter {
+            if !member.role().is_listed_as_voter() {
                 json["isLearner"] = true.into();
             }
             if !member.client_urls.is_empty() {

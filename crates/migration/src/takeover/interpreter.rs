@@ -113,7 +113,7 @@ impl Interpreter {
     fn drops_reads(&self, state: &impl PriorState) -> bool {
         let mut etcd_members = 0;
         let is_single = state.all_members(|member| {
-            etcd_members += usize::from(Some(member.id) != self.canary && !member.is_learner);
+            etcd_members += usize::from(Some(member.id) != self.canary && member.role().has_vote());
             etcd_members < 2
         });
         !is_single && state.version() < Some((3, 7))

@@ -5,7 +5,7 @@ use prost::Message;
 use rusd_etcdfiles::wal::{ConfChange, ConfChangeKind, EntryKind, Log, WalError};
 use rusd_snapshot::contents::Contents;
 use rusd_storage::LogPosition;
-use rusd_storage::command::MemberRecord;
+use rusd_storage::command::{MemberRecord, MemberRole};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Why the WAL and the database can't be imported together.
@@ -124,10 +124,16 @@ pub fn reconcile_members(log: &Log, contents: &mut Contents) -> Result<(), LogEr
     }
     let logged = membership.is_learner;
     for member in &mut contents.image.members {
-        member.is_learner &= logged.get(&member.id) != Some(&false);
+        if logged.get(&member.id) == Some(&false) {
+            member.set_role(MemberRole::Voter);
+        }
     }
-    let stored: BTreeMap<_, _> =
-        contents.image.members.iter().map(|member| (member.id, member.is_learner)).collect();
+    let stored: BTreeMap<_, _> = contents
+        .image
+        .members
+        .iter()
+        .map(|member| (member.id, !member.role().has_vote()))
+        .collect();
     if stored == logged {
         return Ok(());
     }
@@ -166,7 +172,8 @@ impl LogMembership {
                 let is_learner = kind == ConfChangeKind::AddLearner;
                 // Requests for one URL within a second have the same ID.
                 let fits = |stored: &MemberRecord| {
-                    !is_member || (stored.is_learner == is_learner && !self.promoted.contains(&id))
+                    !is_member
+                        || (stored.role().has_vote() != is_learner && !self.promoted.contains(&id))
                 };
                 if term == BOOTSTRAP_TERM
                     || now.iter().any(|stored| stored.id == id && fits(stored))

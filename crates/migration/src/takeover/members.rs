@@ -46,7 +46,7 @@ impl MemberRules {
         if kind == ConfChangeKind::UpdateNode {
             return Ok(Some(command(Change::Update(record))));
         }
-        if record.is_learner && !self.has_room_for(state, record.id) {
+        if !record.role().has_vote() && !self.has_room_for(state, record.id) {
             let learner = format!("{:x}", record.id);
             tracing::info!(learner, "too many learners; --max-learners must be the same as etcd's");
             self.refused = Some(record);
@@ -60,7 +60,7 @@ impl MemberRules {
         let mut learners = 0;
         state.all_members(|member| {
             has_joined |= Some(member.id) == self.canary;
-            learners += usize::from(member.is_learner);
+            learners += usize::from(!member.role().has_vote());
             true
         });
         // The limit may have been raised for the canary, and 3.5 has no flag.

@@ -115,7 +115,11 @@ impl Projection {
     }
 
     pub fn voters(&self) -> Vec<u64> {
-        self.cluster.records().filter(|member| !member.is_learner).map(|member| member.id).collect()
+        self.cluster
+            .records()
+            .filter(|member| member.role().has_vote())
+            .map(|member| member.id)
+            .collect()
     }
 
     fn attach(&mut self, put: &Put) {

@@ -59,7 +59,7 @@ pub fn translate(
 pub fn write(source: &Source, snap: &Path, wal: &Path) -> Result<Tail, ToEtcdError> {
     let image = &source.state.image;
     let ids = |learners| {
-        let members = image.members.iter().filter(|member| member.is_learner == learners);
+        let members = image.members.iter().filter(|member| member.role().has_vote() != learners);
         members.map(|member| member.id).collect()
     };
     let snapshot = Snapshot {
@@ -113,7 +113,7 @@ fn v2_store(image: &Image) -> String {
     };
     set("/0/version".into(), image.cluster_version.clone());
     for member in &image.members {
-        let raft = json!({"peerURLs": member.peer_urls, "isLearner": member.is_learner});
+        let raft = json!({"peerURLs": member.peer_urls, "isLearner": !member.role().has_vote()});
         set(format!("/0/members/{:x}/raftAttributes", member.id), raft.to_string());
         if !member.name.is_empty() {
             let attributes = json!({"name": member.name, "clientURLs": member.client_urls});

@@ -37,6 +37,7 @@ use rusd_snapshot::buckets;
 use rusd_snapshot::export::Export;
 use rusd_storage::cluster::IMPORTS_BEGIN;
 use rusd_storage::command::AlarmType;
+use rusd_storage::command::MemberRole;
 use rusd_storage::command::state::Image;
 use rusd_storage::progress::ProgressTracker;
 use rusd_storage::raft::{self, OpenedStore};
@@ -322,9 +323,9 @@ impl ToEtcd<'_> {
             image.cluster_version = version;
         }
         image.downgrade = None;
-        for member in &mut image.members {
-            // To Raft it is a learner.
-            member.is_learner |= std::mem::take(&mut member.pending_voter);
+        // etcd has only one role without a vote.
+        for member in image.members.iter_mut().filter(|it| !it.role().has_vote()) {
+            member.set_role(MemberRole::Learner);
         }
         buckets::order(image);
         let (term, vote) = store.term_and_vote();
@@ -338,7 +339,6 @@ impl ToEtcd<'_> {
         let state = &source.store.state;
         let Image { members, limits, compacted_ranges, .. } =
             source.store.state_machine.pinned_state().image;
-        let pending = members.iter().filter(|member| member.pending_voter);
         let obstacles = [
             tail.obstacle.clone(),
             (!limits.is_empty()).then_some(Obstacle::Limits),
@@ -349,16 +349,19 @@ impl ToEtcd<'_> {
                 .map(Obstacle::CompactedRanges),
             state.has_alarm(AlarmType::Corrupt).then_some(Obstacle::Corrupt),
         ];
-        let pending = pending.map(|member| Obstacle::PendingVoter(member.id));
-        let standbys = members.iter().filter(|it| it.is_standby).map(|it| Obstacle::Standby(it.id));
+        let roles = members.iter().filter_map(|member| match member.role() {
+            MemberRole::Voter | MemberRole::Learner | MemberRole::Canary => None,
+            MemberRole::PendingVoter => Some(Obstacle::PendingVoter(member.id)),
+            MemberRole::Standby => Some(Obstacle::Standby(member.id)),
+        });
         let summary = Summary {
             owner: source.owner,
             revision: source.state.revision(),
             database_bytes: 0,
             entries: tail.last.1 - source.hard_state.commit,
-            learners: members.iter().filter(|member| member.is_learner).count(),
+            learners: members.iter().filter(|member| !member.role().has_vote()).count(),
             is_out_of_space: state.has_alarm(AlarmType::Nospace),
-            obstacles: obstacles.into_iter().flatten().chain(pending).chain(standbys).collect(),
+            obstacles: obstacles.into_iter().flatten().chain(roles).collect(),
         };
         let leaves_members_behind = !source.numbering.is_original()
             && source.hard_state.commit > IMPORTS_BEGIN

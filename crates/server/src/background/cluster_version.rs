@@ -120,8 +120,11 @@ fn versions(server: &Server, liveness: &Liveness) -> Vec<Option<MajorMinor>> {
             liveness.seen(id).map(|seen| seen.etcd_version)
         }
     };
-    let counted =
-        server.state.members().into_iter().filter(|it| !it.is_standby || of(it.id).is_some());
+    let counted = server
+        .state
+        .members()
+        .into_iter()
+        .filter(|it| it.role().may_be_awaited() || of(it.id).is_some());
     counted.map(|member| of(member.id)).collect()
 }
 

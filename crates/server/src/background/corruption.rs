@@ -115,13 +115,14 @@ async fn peer_hashes(
     let me = server.identity.member_id;
     // A member that has never started has no history.
     let started = server.state.members().into_iter().filter(|member| member.data_dir_id != 0);
-    let requests =
-        started.filter(|member| member.id != me && !member.is_standby).map(|member| async move {
+    let requests = started.filter(|member| member.id != me && member.role().may_be_awaited()).map(
+        |member| async move {
             let hash =
                 request_hash(server.consensus.links(), member.id, hash_request, timeout).await;
             // A stopped learner must not take the majority from the voters.
-            (hash.is_some() || !member.is_learner).then_some((member.id, hash))
-        });
+            (hash.is_some() || member.role().has_vote()).then_some((member.id, hash))
+        },
+    );
     join_all(requests).await.into_iter().flatten().collect()
 }
 
@@ -147,7 +148,7 @@ type Agreed = Option<(pb::HashQuestion, KvHash)>;
 async fn check_standbys(server: &Server, agreed: Agreed) {
     let Some((question, own)) = agreed else { return };
     let timeout = periodic_timeout(server);
-    let standbys = server.state.members().into_iter().filter(|it| it.is_standby);
+    let standbys = server.state.members().into_iter().filter(|it| !it.role().may_be_awaited());
     let reachable =
         standbys.map(|it| it.id).filter(|id| server.members.presence().seen(*id).is_some());
     join_all(reachable.map(|id| async move {

@@ -159,8 +159,11 @@ impl LeaderTransfer {
     pub fn successors(&self) -> Vec<u64> {
         let me = self.consensus.member_id();
         let Some(progress) = self.consensus.progress() else { return Vec::new() };
-        let voters =
-            self.state.members().into_iter().filter(|record| record.id != me && !record.is_learner);
+        let voters = self
+            .state
+            .members()
+            .into_iter()
+            .filter(|record| record.id != me && record.role().has_vote());
         let mut ready: Vec<_> = voters
             .filter_map(|record| {
                 let (seen, behind) = (self.liveness.seen(record.id)?, lag(&progress, record.id)?);

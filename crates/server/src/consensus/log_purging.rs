@@ -148,8 +148,14 @@ impl LogPurger {
             (is_full && self.state.store().is_compacting()) || !self.is_log_cheap()
         };
         let mut ids = Vec::new();
-        if !self.state.all_members(|member| !member.is_standby) && is_short() {
-            ids.extend(self.state.members().iter().filter(|it| it.is_standby).map(|it| it.id));
+        if !self.state.all_members(|member| member.role().may_be_awaited()) && is_short() {
+            ids.extend(
+                self.state
+                    .members()
+                    .iter()
+                    .filter(|it| !it.role().may_be_awaited())
+                    .map(|it| it.id),
+            );
         }
         let deferred = &self.consensus.links().deferred_standbys;
         if *deferred.borrow() != ids {

@@ -33,9 +33,9 @@ pub mod fast_failover;
 pub mod heartbeats;
 mod leader_log;
 pub mod leader_transfer;
-mod learner_status;
 pub mod log_purging;
 pub mod membership;
+mod own_role;
 pub mod peer_diagnosis;
 pub mod quorum_loss;
 mod start;
@@ -46,7 +46,7 @@ pub use start::StartError;
 pub use view::RaftStatus;
 
 use crate::Error;
-use crate::consensus::learner_status::LearnerStatus;
+use crate::consensus::own_role::OwnRole;
 use crate::consensus::view::{LeaderCache, RaftView};
 use crate::consensus::waiters::Waiters;
 use crate::leader_change::LeaderChange;
@@ -55,6 +55,7 @@ use openraft::async_runtime::WatchReceiver;
 use openraft::metrics::RaftDataMetrics;
 use openraft::type_config::alias::WatchReceiverOf;
 use rusd_network::{LastSeen, PeerLinks, Raft, Timeouts};
+use rusd_storage::command::MemberRole;
 use rusd_storage::raft::types::TypeConfig;
 use rusd_storage::raft::{SingleMemberTracker, StateMachine, VoteCell, Voters, run_blocking};
 use rusd_storage::transfer::PinnedState;
@@ -71,7 +72,7 @@ pub struct Consensus {
     vote: Arc<VoteCell>,
     single_member: Arc<SingleMemberTracker>,
     links: Arc<PeerLinks>,
-    learner_status: LearnerStatus,
+    pub(crate) role: OwnRole,
     data: WatchReceiverOf<TypeConfig, RaftDataMetrics<TypeConfig>>,
     stalls: commit_stall::StallState,
     view: watch::Sender<RaftView>,
@@ -88,8 +89,6 @@ pub struct Consensus {
     /// When this member last won an election.
     elected: LastSeen,
     pre_vote: bool,
-    pub(crate) is_canary: bool,
-    is_standby: AtomicBool,
     stop: CancellationToken,
 }
 
@@ -135,18 +134,19 @@ impl Consensus {
         &self.stop
     }
 
-    /// Whether this member is a learner.
+    /// The role in which this member serves its clients.
+    pub fn role(&self) -> MemberRole {
+        self.role.get()
+    }
+
+    /// Whether etcd's API shows this member as a learner.
     pub fn is_learner(&self) -> bool {
-        self.learner_status.is_learner()
+        !self.role().is_listed_as_voter()
     }
 
-    /// Whether this member is a standby, which is a kind of learner.
+    /// Whether this member is a standby.
     pub fn is_standby(&self) -> bool {
-        self.is_standby.load(Ordering::Acquire)
-    }
-
-    pub(crate) fn set_standby(&self, is_standby: bool) {
-        self.is_standby.store(is_standby, Ordering::Release);
+        self.role() == MemberRole::Standby
     }
 
     /// The index of the last entry in the local log, committed or not.
@@ -168,7 +168,8 @@ impl Consensus {
     /// Sets whether the member record marks this member as a learner; `None` if there is no record.
     /// Clients see a pending voter as a voter, and a promoted canary as a learner.
     pub fn set_learner(&self, is_learner: Option<bool>) {
-        self.learner_status.by_record(if self.is_canary { Some(true) } else { is_learner });
+        let role = is_learner.map(|is_learner| MemberRole::from_flags(is_learner, false, false));
+        self.role.update(|sources| sources.by_record = role);
     }
 
     /// Returns the term of the last applied entry if this is a single-member cluster. No client can

@@ -1,7 +1,7 @@
 //! Starts openraft with etcd's settings and bootstraps the cluster.
 
 use crate::consensus::Consensus;
-use crate::consensus::learner_status::LearnerStatus;
+use crate::consensus::own_role::OwnRole;
 use crate::consensus::view::{LeaderCache, view_of};
 use crate::consensus::waiters::Waiters;
 use crate::leader_change::LeaderChange;
@@ -117,7 +117,7 @@ impl Consensus {
             vote,
             single_member: sole,
             links,
-            learner_status: LearnerStatus::default(),
+            role: OwnRole::new(config.canary),
             view: watch::Sender::new(first),
             leader_cache: LeaderCache::default(),
             leader,
@@ -129,12 +129,10 @@ impl Consensus {
             released_term: AtomicU64::new(0),
             elected: LastSeen::default(),
             pre_vote: config.pre_vote,
-            is_canary: config.canary,
-            is_standby: AtomicBool::new(false),
             stop: CancellationToken::new(),
         });
         consensus.leader_cache.update(&first);
-        consensus.learner_status.by_raft(first.learner);
+        consensus.role.update(|sources| sources.is_learner_in_raft = first.learner);
         Ok(consensus)
     }
 

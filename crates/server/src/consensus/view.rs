@@ -246,7 +246,7 @@ impl Consensus {
             return;
         }
         self.leader_cache.update(&new);
-        self.learner_status.by_raft(new.learner);
+        self.role.update(|sources| sources.is_learner_in_raft = new.learner);
         self.view.send_replace(new);
         if new.leader != old.leader {
             if new.leader != 0 {

@@ -60,7 +60,7 @@ impl Wait {
                 && report.held_revision <= tip.revision
         });
         let is_any_absent = !server.state.all_members(|member| {
-            member.is_standby
+            !member.role().may_be_awaited()
                 || member.id == server.identity.member_id
                 || reports.iter().any(|report| report.member_id == member.id)
         });

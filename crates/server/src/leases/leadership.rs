@@ -110,7 +110,7 @@ impl Leadership for RaftLeadership {
                 .state
                 .members()
                 .iter()
-                .filter(|member| !member.is_standby)
+                .filter(|member| member.role().may_be_awaited())
                 .all(|member| member.protocol_version.min(now(member)) >= LEASE_GRANTS_SINCE)
         })
     }

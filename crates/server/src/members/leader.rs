@@ -15,7 +15,7 @@ use rusd_network::pb;
 use rusd_storage::Rejection;
 use rusd_storage::command::change_member::Change;
 use rusd_storage::command::{
-    ChangeMember, EncodedProposal, EntryPayloadKind, MemberRecord, proposal,
+    ChangeMember, EncodedProposal, EntryPayloadKind, MemberRecord, MemberRole, proposal,
 };
 use std::time::Duration;
 
@@ -145,15 +145,11 @@ impl Members {
     ) -> Result<(ChangeMember, EncodedProposal), Error> {
         match &change.change {
             Some(Change::Add(record))
-                if record.pending_voter && self.evaluate(&|_| true, |view| view.vote_is_free()) =>
+                if record.role() == MemberRole::PendingVoter
+                    && self.evaluate(&|_| true, |view| view.vote_is_free()) =>
             {
-                let change = ChangeMember {
-                    change: Some(Change::Add(MemberRecord {
-                        is_learner: false,
-                        pending_voter: false,
-                        ..record.clone()
-                    })),
-                };
+                let voter = record.clone().with_role(MemberRole::Voter);
+                let change = ChangeMember { change: Some(Change::Add(voter)) };
                 let (_, mut proposal) =
                     EncodedProposal::received(encoded.bytes().clone(), EntryPayloadKind::Members)?;
                 proposal.command = Some(proposal::Command::ChangeMember(change.clone()));
@@ -204,16 +200,17 @@ impl Members {
     async fn check(&self, change: &ChangeMember, members: &[MemberRecord]) -> Result<(), Error> {
         let linked = |id| self.connected_for(id).is_some();
         match &change.change {
-            Some(Change::Add(record)) if record.is_standby => {
-                Ok(self.state.validate_member_change(change)?)
-            }
             Some(Change::Add(record)) => {
-                let learner = !record.pending_voter;
+                let learner = match record.role() {
+                    MemberRole::Standby => return Ok(self.state.validate_member_change(change)?),
+                    MemberRole::Voter | MemberRole::PendingVoter => false,
+                    MemberRole::Learner | MemberRole::Canary => true,
+                };
                 if self.strict {
                     self.evaluate(&linked, |view| view.may_add(learner))?;
                 }
                 self.state.validate_member_change(change)?;
-                let learners = members.iter().filter(|it| !is_voter(it) && !it.is_standby).count();
+                let learners = members.iter().filter(|it| it.role() == MemberRole::Learner).count();
                 if learner && learners >= self.learners_max {
                     return Err(Rejection::TooManyLearners.into());
                 }
@@ -225,7 +222,8 @@ impl Members {
                     self.evaluate(&linked, |view| view.may_remove(*id, self.me))?;
                 }
                 self.state.validate_member_change(change)?;
-                let left = members.iter().any(|record| !record.is_learner && record.id != *id);
+                let left =
+                    members.iter().any(|record| record.role().has_vote() && record.id != *id);
                 if left { Ok(()) } else { Err(Error::NotEnoughStarted) }
             }
             Some(Change::Promote(id) | Change::Activate(id)) => {
@@ -261,7 +259,7 @@ impl Members {
         let record =
             members.iter().find(|record| record.id == id).ok_or(Rejection::MemberNotFound)?;
         // A member that is already a voter is rejected below, whether or not it is up.
-        if record.is_learner && !self.is_ready(record).await? {
+        if !record.role().has_vote() && !self.is_ready(record).await? {
             return Err(Error::LearnerNotReady);
         }
         if self.strict {
@@ -326,7 +324,7 @@ fn next(
     match &change.change {
         Some(Change::Add(record)) => {
             effective.peer_urls.insert(record.id, record.peer_urls.clone());
-            if !record.is_learner {
+            if record.role().has_vote() {
                 effective.voters.insert(record.id);
             }
         }
@@ -352,12 +350,10 @@ fn next(
 
 fn describe(change: &ChangeMember) -> String {
     match &change.change {
-        Some(Change::Add(record)) if record.pending_voter => {
+        Some(Change::Add(record)) if record.role() == MemberRole::PendingVoter => {
             format!("added pending voter {:x}, to vote once it has caught up", record.id)
         }
-        Some(Change::Add(record)) if !record.is_learner => format!("added voter {:x}", record.id),
-        Some(Change::Add(record)) if record.is_standby => format!("added standby {:x}", record.id),
-        Some(Change::Add(record)) => format!("added learner {:x}", record.id),
+        Some(Change::Add(record)) => format!("added {} {:x}", record.role().name(), record.id),
         Some(Change::Remove(id)) => format!("removed {id:x}"),
         Some(Change::Demote(id)) => format!("{id:x} is a standby"),
         Some(Change::KeepSite(site)) => format!("only the site of {:x} is left", site.voter),

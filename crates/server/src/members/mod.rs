@@ -32,7 +32,9 @@ use rusd_network::{Client, Liveness, TrafficClass, pb};
 use rusd_storage::Rejection;
 use rusd_storage::apply::State;
 use rusd_storage::command::change_member::Change;
-use rusd_storage::command::{ChangeMember, EncodedProposal, MemberRecord, Response, proposal};
+use rusd_storage::command::{
+    ChangeMember, EncodedProposal, MemberRecord, MemberRole, Response, proposal,
+};
 use rusd_storage::measure::Counter;
 use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
@@ -138,7 +140,8 @@ impl Members {
         learner: bool,
         actor: &Principal,
     ) -> Result<(MemberRecord, Vec<MemberRecord>), Error> {
-        let record = MemberRecord { pending_voter: !learner, ..self.new_learner(peer_urls)? };
+        let role = if learner { MemberRole::Learner } else { MemberRole::PendingVoter };
+        let record = self.new_member(peer_urls, role)?;
         self.check_strict(|view| view.may_add(learner))?;
         let members = self.change(Change::Add(record.clone()), actor).await?;
         Ok((record, members))
@@ -147,16 +150,18 @@ impl Members {
     /// Adds a standby, and returns its id. It changes no quorum, so it needs no strict check.
     pub async fn add_standby(&self, peer_urls: &[String], actor: &Principal) -> Result<u64, Error> {
         // A switch may leave more, and those must still be able to replace themselves.
-        if self.state.members().iter().filter(|it| it.is_standby).count() >= STANDBYS_MAX {
+        if self.state.members().iter().filter(|it| it.role() == MemberRole::Standby).count()
+            >= STANDBYS_MAX
+        {
             return Err(Rejection::TooManyLearners.into());
         }
-        let record = MemberRecord { is_standby: true, ..self.new_learner(peer_urls)? };
+        let record = self.new_member(peer_urls, MemberRole::Standby)?;
         let id = record.id;
         self.change(Change::Add(record), actor).await.map(|_| id)
     }
 
     /// The record of a member that is added now.
-    fn new_learner(&self, peer_urls: &[String]) -> Result<MemberRecord, Error> {
+    fn new_member(&self, peer_urls: &[String], role: MemberRole) -> Result<MemberRecord, Error> {
         let peer_urls = parse(peer_urls)?;
         let id_at = |second: u64| identity::member_id(&peer_urls, "", Some(second));
         let mut second = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs();
@@ -165,7 +170,7 @@ impl Members {
             second += 1;
         }
         let id = id_at(second);
-        Ok(MemberRecord { id, peer_urls, is_learner: true, ..MemberRecord::default() })
+        Ok(MemberRecord { id, peer_urls, ..MemberRecord::default() }.with_role(role))
     }
 
     /// Removes a member permanently.

@@ -14,7 +14,7 @@ use crate::consensus::membership::{AppendFailure, MembershipChange, Progress};
 use futures::future::join_all;
 use rusd_network::membership::Voters;
 use rusd_storage::command::change_member::Change;
-use rusd_storage::command::{ChangeMember, proposal};
+use rusd_storage::command::{ChangeMember, MemberRole, proposal};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -38,8 +38,12 @@ impl Members {
         let mut rounds = BTreeMap::new();
         loop {
             changed.borrow_and_update();
-            let pending: Vec<_> =
-                self.state.members().into_iter().filter(|record| record.pending_voter).collect();
+            let pending: Vec<_> = self
+                .state
+                .members()
+                .into_iter()
+                .filter(|record| record.role() == MemberRole::PendingVoter)
+                .collect();
             if pending.is_empty() {
                 rounds.clear();
                 if changed.changed().await.is_err() {
@@ -81,7 +85,7 @@ impl Members {
             let members = self.state.members();
             let mut alive: Vec<u64> = members
                 .iter()
-                .filter(|it| !it.is_standby && is_linked(it.id))
+                .filter(|it| it.role().is_listed_as_voter() && is_linked(it.id))
                 .map(|it| it.id)
                 .collect();
             if !self.evaluate(&is_linked, |view| view.vote_is_free()) {

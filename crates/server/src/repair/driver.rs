@@ -232,7 +232,7 @@ impl Driver<'_> {
         let mut survey =
             Survey::take(self.consensus.links(), &peers(self.state, self.me()), floor).await;
         let members = self.state.members();
-        let is_learner = |id: u64| members.iter().any(|it| it.id == id && it.is_learner);
+        let is_learner = |id: u64| members.iter().any(|it| it.id == id && !it.role().has_vote());
         survey.responses.retain(|(id, response)| response.is_some() || !is_learner(*id));
         survey
     }

@@ -236,9 +236,10 @@ fn is_blocked(state: &State) -> bool {
 
 /// The other members that have a state or a vote. Standbys count only if there is no other copy.
 fn peers(state: &State, me: u64) -> Vec<u64> {
-    let counted = state.members().into_iter().filter(|it| it.data_dir_id != 0 || !it.is_learner);
+    let counted =
+        state.members().into_iter().filter(|it| it.data_dir_id != 0 || it.role().has_vote());
     let (standbys, others): (Vec<_>, Vec<_>) =
-        counted.filter(|it| it.id != me).partition(|it| it.is_standby);
+        counted.filter(|it| it.id != me).partition(|it| !it.role().may_be_awaited());
     if others.is_empty() { standbys } else { others }.iter().map(|member| member.id).collect()
 }
 
@@ -399,8 +400,11 @@ async fn give_up_leadership(server: &Server) {
 async fn copy_member_list(driver: &Driver<'_>, known: &[InitialMember]) {
     let mut changed = driver.state.members_changed();
     loop {
-        let counted =
-            driver.state.members().into_iter().filter(|it| !it.is_standby || it.id == driver.me());
+        let counted = driver
+            .state
+            .members()
+            .into_iter()
+            .filter(|it| it.role().may_be_awaited() || it.id == driver.me());
         let members: Vec<_> = counted.map(initial_member).collect();
         let copy = driver.repair.record.borrow().members.clone().unwrap_or_else(|| known.to_vec());
         let has = |member: &InitialMember| {

@@ -12,7 +12,7 @@
 use super::obstacle::Obstacle;
 use super::startup::has_not_joined;
 use super::survey::Survey;
-use super::{Attempts, StartupRepair, initial_member, is_damaged, peers};
+use super::{Attempts, StartupRepair, initial_member, is_damaged};
 use crate::Server;
 use crate::requests::principal::Principal;
 use rand::Rng;
@@ -23,8 +23,8 @@ use rusd_identity::repair_record::Replacement;
 use rusd_network::membership::{Voters, is_voter};
 use rusd_network::{CallError, Client, TrafficClass, pb};
 use rusd_storage::StorageError;
-use rusd_storage::command::MemberRecord;
 use rusd_storage::command::change_member::Change;
+use rusd_storage::command::{MemberRecord, MemberRole};
 use rusd_storage::engine::{lock, sync_directory, write_durably};
 use rusd_storage::markers;
 use std::fmt::Display;
@@ -110,7 +110,9 @@ impl StartupRepair<'_> {
         let response = self.ask_leader(pb::ReplaceRequest::default()).await?;
         let old = response.members.into_iter().find(|member| member.id == self.stored.member_id);
         let old = old.ok_or_else(|| failed(&self.directory, "the leader does not list it"))?;
-        if old.is_standby {
+        // Older releases read the record, which has no field for this role. So the file that
+        // otherwise holds a standby's lag also says that the replaced member was a standby.
+        if old.role() == MemberRole::Standby {
             write_durably(&self.directory.join(markers::STANDBY), "")?;
         }
         let replacement = Replacement {
@@ -184,12 +186,10 @@ pub(crate) async fn serve_replace(
     }
     let refused = |error| Status::failed_precondition(Status::from(error).message());
     if !server.state.is_removed(old) {
-        let survey = Survey::take(
-            server.consensus.links(),
-            &peers(&server.state, server.identity.member_id),
-            0,
-        )
-        .await;
+        let members = server.state.members();
+        let asked = members.iter().filter(|it| it.role().is_listed_as_voter() || it.id == old);
+        let asked = asked.map(|it| it.id).filter(|id| *id != server.identity.member_id);
+        let survey = Survey::take(server.consensus.links(), &Vec::from_iter(asked), 0).await;
         if survey.response(old).is_some() {
             return Err(Status::failed_precondition("that member is still running"));
         }
@@ -197,7 +197,6 @@ pub(crate) async fn serve_replace(
             survey.response(id).is_some_and(|it| !it.is_damaged)
                 || (id == server.identity.member_id && !is_damaged(server))
         };
-        let members = server.state.members();
         if !(Voters { members: &members, connected: &is_healthy, linked: &is_healthy })
             .may_replace(old)
         {
@@ -213,15 +212,9 @@ pub(crate) async fn serve_replace(
         let pb::ReplaceRequest { new_id, peer_urls, is_learner, is_standby, .. } = request;
         let peer_urls = crate::members::parse(&peer_urls)?;
         let actor = Principal::member();
-        let pending_voter = !is_learner && !is_standby;
-        let record = MemberRecord {
-            id: new_id,
-            peer_urls,
-            is_learner: true,
-            pending_voter,
-            is_standby,
-            ..MemberRecord::default()
-        };
+        let role = MemberRole::from_flags(true, !is_learner, is_standby);
+        let record =
+            MemberRecord { id: new_id, peer_urls, ..MemberRecord::default() }.with_role(role);
         server.members.change(Change::Add(record), &actor).await.map_err(refused)?;
     }
     Ok(pb::ReplaceResponse { members: server.state.members(), incarnation })

@@ -31,7 +31,9 @@ use futures::future::BoxFuture;
 use leader::QueueHandler;
 use prost::Message;
 use rusd_network::Forwarder;
-use rusd_storage::command::{EncodedProposal, EntryPayloadKind, Proposal, Response, proposal};
+use rusd_storage::command::{
+    EncodedProposal, EntryPayloadKind, MemberRole, Proposal, Response, proposal,
+};
 use rusd_storage::engine::Engine;
 use std::borrow::BorrowMut;
 use std::sync::Arc;
@@ -273,9 +275,12 @@ impl ProposerInner {
         command: proposal::Command,
         principal: &Principal,
     ) -> Result<(Waiter, Box<Proposal>, usize), Error> {
-        if self.consensus.is_canary
-            || (self.consensus.is_standby() && !suits_standby(&command, principal))
-        {
+        let may_propose = match self.consensus.role() {
+            MemberRole::Voter | MemberRole::PendingVoter | MemberRole::Learner => true,
+            MemberRole::Standby => suits_standby(&command, principal),
+            MemberRole::Canary => false,
+        };
+        if !may_propose {
             return Err(Error::NotForLearner);
         }
         // While the disk hangs, requests time out but their entries stay queued.

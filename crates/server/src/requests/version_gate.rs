@@ -15,7 +15,7 @@
 use crate::Error;
 use rusd_network::Liveness;
 use rusd_storage::apply::State;
-use rusd_storage::command::{self, DELTAS_SINCE, MemberRecord, proposal::Command};
+use rusd_storage::command::{self, DELTAS_SINCE, MemberRecord, MemberRole, proposal::Command};
 use rusd_storage::engine::Engine;
 use std::sync::Arc;
 
@@ -57,7 +57,7 @@ impl VersionGate {
             return Some(false);
         }
         // No older release can join as a standby.
-        if member.is_standby && member.protocol_version == 0 {
+        if member.role() == MemberRole::Standby && member.protocol_version == 0 {
             return Some(true);
         }
         (member.protocol_version != 0).then_some(member.protocol_version >= DELTAS_SINCE)

@@ -31,7 +31,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(10);
 pub fn describe(server: &Server) -> DescribeResponse {
     let member = |record: MemberRecord| SiteMember {
         id: record.id,
-        is_standby: record.is_standby,
+        is_standby: record.role() == MemberRole::Standby,
         responds: server.members.presence().seen(record.id).is_some(),
         is_voter: is_voter(&record),
         is_pending: record.role() == MemberRole::PendingVoter,

@@ -57,7 +57,7 @@ pub async fn version(dialer: &Dialer, member: &MemberRecord) -> Option<String> {
 pub fn voters(server: &Server) -> (Vec<MemberRecord>, Option<MemberRecord>) {
     let leader = server.consensus.status().leader;
     let mut voters = server.state.members();
-    voters.retain(|member| !member.is_learner && member.id != server.identity.member_id);
+    voters.retain(|member| member.role().has_vote() && member.id != server.identity.member_id);
     let leader = voters.iter().position(|member| member.id == leader).map(|at| voters.remove(at));
     (voters, leader)
 }

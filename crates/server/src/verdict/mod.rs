@@ -222,7 +222,9 @@ pub fn report(server: &Server) -> Option<Canary> {
     Some(Canary {
         applied_revisions,
         stop: verdict.stop.get().map(|stop| stop.cause),
-        is_promoted: !server.state.all_members(|member| member.id != own || member.is_learner),
+        is_promoted: !server
+            .state
+            .all_members(|member| member.id != own || !member.role().has_vote()),
         usage: Usage { disk_bytes: Some(server.engine.usage().file_bytes), ..found.usage },
         ..found
     })

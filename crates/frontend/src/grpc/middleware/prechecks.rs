@@ -7,6 +7,7 @@ use http::Request;
 use parking_lot::Mutex;
 use rusd_server::repair::Condition;
 use rusd_server::{Error, Server, verdict};
+use rusd_storage::command::MemberRole;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 use tokio_util::sync::CancellationToken;
@@ -76,13 +77,14 @@ impl Prechecks {
             && path != "/etcdserverpb.Watch/Watch"
             && !serves_while_damaged(path);
         let mut cancel = is_cancellable.then(|| self.damaged.lock().child_token());
-        if consensus.is_standby() {
-            if !serves_as_standby(path) {
-                return Err(Error::NotForLearner.into());
+        match consensus.role() {
+            MemberRole::Voter | MemberRole::PendingVoter => {}
+            MemberRole::Standby if serves_as_standby(path) => {}
+            MemberRole::Standby => return Err(Error::NotForLearner.into()),
+            MemberRole::Learner | MemberRole::Canary => {
+                self.admit_as_learner(path)?;
+                cancel = self.canary_stopped.clone().filter(|_| method.kind != CallKind::Unary);
             }
-        } else if consensus.is_learner() {
-            self.admit_as_learner(path)?;
-            cancel = self.canary_stopped.clone().filter(|_| method.kind != CallKind::Unary);
         }
         let Ok(version) = std::str::from_utf8(version) else {
             return Err(Status::invalid_argument("etcdserver: invalid client api version"));

@@ -1,0 +1,85 @@
+//! The role in which this member serves its clients. The first source that has an answer decides:
+//!
+//! | source | role |
+//! |---|---|
+//! | `--rusd-canary` | canary, even if etcd has promoted it |
+//! | its member record | the record's |
+//! | openraft, until there is a record | learner or voter |
+
+use parking_lot::Mutex;
+use rusd_storage::command::MemberRole;
+use std::sync::atomic::{AtomicU8, Ordering};
+
+/// In the order of their discriminants.
+const ROLES: [MemberRole; 5] = [
+    MemberRole::Voter,
+    MemberRole::PendingVoter,
+    MemberRole::Learner,
+    MemberRole::Standby,
+    MemberRole::Canary,
+];
+
+/// Combines the sources.
+#[derive(Debug, Default)]
+pub struct OwnRole {
+    sources: Mutex<Sources>,
+    /// The result, which every request reads without a lock.
+    role: AtomicU8,
+}
+
+#[derive(Debug, Default)]
+pub struct Sources {
+    pub is_canary: bool,
+    pub by_record: Option<MemberRole>,
+    pub is_learner_in_raft: bool,
+}
+
+impl Sources {
+    fn role(&self) -> MemberRole {
+        match self.by_record {
+            _ if self.is_canary => MemberRole::Canary,
+            Some(role) => role,
+            None if self.is_learner_in_raft => MemberRole::Learner,
+            None => MemberRole::Voter,
+        }
+    }
+}
+
+impl OwnRole {
+    pub fn new(is_canary: bool) -> Self {
+        let role = Self::default();
+        role.update(|sources| sources.is_canary = is_canary);
+        role
+    }
+
+    pub fn get(&self) -> MemberRole {
+        ROLES[usize::from(self.role.load(Ordering::Acquire))]
+    }
+
+    /// The result is stored under the lock, so that of two concurrent callers the later one sees
+    /// both changes.
+    pub fn update(&self, change: impl FnOnce(&mut Sources)) {
+        let mut sources = self.sources.lock();
+        change(&mut sources);
+        self.role.store(sources.role() as u8, Ordering::Release);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_member_record_takes_precedence() {
+        let own = OwnRole::new(false);
+        own.update(|sources| sources.is_learner_in_raft = true);
+        assert_eq!(own.get(), MemberRole::Learner, "nothing else is known yet");
+        for role in ROLES {
+            own.update(|sources| sources.by_record = Some(role));
+            assert_eq!(own.get(), role);
+        }
+        let canary = OwnRole::new(true);
+        canary.update(|sources| sources.by_record = Some(MemberRole::Voter));
+        assert_eq!(canary.get(), MemberRole::Canary);
+    }
+}
