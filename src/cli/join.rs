@@ -452,10 +452,14 @@ fn wait_for_a_peer(config: &Config, members: &[Member], is_added: bool) -> Resul
     let is_reserved = |member: &remote::RemoteMember| {
         member.client_urls.is_empty() && member.peer_urls.iter().any(|url| own.contains(url))
     };
+    let accepts = |peer: &remote::RemoteCluster| {
+        peer.protocol.is_some() && (!is_added || peer.members.iter().any(is_reserved))
+    };
     let mut deadline = Instant::now() + RETRY_TIMEOUT;
     let mut is_reported = false;
     while Instant::now() < deadline {
-        let responses = Handle::current().block_on(remote::all(&dialer, &urls, CONNECT_TIMEOUT));
+        let responses =
+            Handle::current().block_on(remote::until(&dialer, &urls, CONNECT_TIMEOUT, accepts));
         if responses.is_empty() {
             deadline = Instant::now() + RETRY_TIMEOUT;
             if !std::mem::replace(&mut is_reported, true) {

@@ -260,7 +260,7 @@ async fn the_last_voter_stays() {
     }
 }
 
-/// `--initial-cluster` must name exactly the current members.
+/// `--initial-cluster` must name this member as it was added, and a peer that responds.
 #[tokio::test(flavor = "multi_thread")]
 async fn joining_with_a_wrong_member_list_is_rejected() {
     let mut cluster = Cluster::running(1, &QUICK).await;
@@ -269,7 +269,6 @@ async fn joining_with_a_wrong_member_list_is_rejected() {
     let own = format!("m1={}", cluster.members[joiner].peer_url());
     for (list, added, message) in [
         (format!("{first},{own}"), false, "member count is unequal"),
-        (format!("{first},{own},m9=http://127.0.0.1:9"), true, "member count is unequal"),
         (format!("m0=http://127.0.0.1:9,{own}"), true, "cannot fetch cluster info from peer urls"),
         (
             format!("{first},m1=http://127.0.0.1:9"),
@@ -292,8 +291,18 @@ async fn joining_with_a_wrong_member_list_is_rejected() {
             "nothing is left behind"
         );
     }
-    start_joining(&mut cluster, joiner, &[0]);
+    cluster.initial_cluster = format!("{first},{own},m9=http://127.0.0.1:9");
+    cluster.start(joiner);
     cluster.wait_ready(joiner).await;
+}
+
+/// The connection to the second member is young, but the third cannot endanger the quorum.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_quick_join_does_not_delay_the_next_addition() {
+    let mut cluster = Cluster::running(1, &[]).await;
+    rusd_testkit::operator::grow(&mut cluster, 0, &[], &[0]).await;
+    let third = newcomer(&mut cluster, &[]);
+    add(&cluster, 0, third, false).await.expect("added at the first attempt");
 }
 
 /// Like etcd, a member lists the names of initial members that have never started.

@@ -6,7 +6,7 @@
 //! | has an identity | ignored | no | restart |
 //! | empty | new | has this id already started? | reject if so, else identity from the flags |
 //! | empty | new | was a member with our URLs added? | identity from that cluster |
-//! | empty | existing | for the member list | identity of the member with our URLs |
+//! | empty | existing | for the member list | identity of the member with our URLs (`join.rs`) |
 //! | holds an etcd database | | no | it was taken over before this (`migration::takeover`) |
 //! | has only `member.etcd` | new | was a member with our URLs added? | reject unless so |
 //! | holds only an etcd WAL | | no | reject, change nothing |
@@ -28,24 +28,20 @@ pub use super::errors::{
     ALREADY_FORCED, BootstrapError, REJOIN_ADVICE, corrupt, diverged, other_incarnation,
     rolled_back, split_brain, wiped,
 };
+use super::initial_cluster::equal_urls;
 pub use super::initial_cluster::{InitialClusterFlags, same_urls};
-use super::initial_cluster::{equal_urls, our_id};
 use crate::discovery::registry::{self, RegistryError};
 use crate::discovery::srv;
+use crate::join::{join, joining_identity};
 use crate::remote::{self, RemoteCluster, RemoteMember};
-use crate::{self as identity, InitialMember, StoredIdentity};
-use rusd_config::names::{ETCD_VERSION, major_minor};
+use crate::{self as identity, StoredIdentity};
 use rusd_config::{Config, Discovery, Registry, urls};
-use rusd_storage::command::STANDBYS_SINCE;
 use rusd_transport::Dialer;
-use std::collections::BTreeSet;
 use std::time::Duration;
 
 /// Timeout per peer for the member list at bootstrap (etcd's BootstrapTimeout at its default
 /// election timeout).
 const BOOTSTRAP_TIMEOUT: Duration = Duration::from_secs(1);
-/// Timeout per peer for the member list when joining.
-const JOIN_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Determines this member's identity. It is on disk when this returns.
 pub async fn identify(config: &Config, dialer: &Dialer) -> Result<StoredIdentity, BootstrapError> {
@@ -266,135 +262,11 @@ async fn discover(
     }
 }
 
-/// Queries the peers in turn for this member's identity. etcd trusts the first response. But a
-/// lagging peer may not list this member yet, or may list its URL under a member that was since
-/// removed. So a mismatch with a peer's member list counts only if no other peer accepts this
-/// member. If one list shows that this member has already started, no other list with the same id
-/// overrides that.
-async fn join(config: &Config, dialer: &Dialer) -> Result<StoredIdentity, BootstrapError> {
-    let claim = InitialClusterFlags::of(config);
-    claim.check_local()?;
-    claim.check_duplicates()?;
-    if matches!(config.discovery, Discovery::Registry(_)) {
-        return Err(BootstrapError::DiscoveryWhenJoining);
-    }
-    let (mut refusal, mut started) = (None, BTreeSet::new());
-    for url in other_urls(config) {
-        let Some(remote) = remote::first(dialer, &[url], JOIN_TIMEOUT).await else { continue };
-        let error = match join_via(config, dialer, remote).await {
-            Ok(stored) if !started.contains(&stored.member_id) => return Ok(stored),
-            Ok(_) => continue,
-            Err(error) => error,
-        };
-        match &error {
-            BootstrapError::AlreadyBootstrapped(id) => drop(started.insert(*id)),
-            BootstrapError::CountUnequal(_) | BootstrapError::Unmatched { .. } => {}
-            _ => return Err(error),
-        }
-        refusal.get_or_insert(error);
-    }
-    Err(refusal.unwrap_or(BootstrapError::NoPeerResponds))
-}
-
-/// Returns this member's identity according to one peer.
-async fn join_via(
-    config: &Config,
-    dialer: &Dialer,
-    remote: RemoteCluster,
-) -> Result<StoredIdentity, BootstrapError> {
-    let id = our_id(config, &remote)?;
-    if config.canary {
-        identity::canary::check_cluster(dialer, &remote, id).await?;
-        return Ok(StoredIdentity { format: identity::CANARY_FORMAT, ..identity_in(&remote, id) });
-    }
-    let joining = joining_identity(dialer, &remote, id).await?;
-    // The list shows standbys as learners. Where there may be some, only the leader counts.
-    let may_have_standbys = remote.protocol.is_some_and(|(oldest, _)| oldest >= STANDBYS_SINCE);
-    let learners = remote.members.iter().filter(|member| member.is_learner).count();
-    if learners > config.max_learners && !may_have_standbys {
-        return Err(BootstrapError::TooManyLearners);
-    }
-    let started =
-        remote.members.iter().any(|member| member.id == id && !member.client_urls.is_empty());
-    if started { Err(BootstrapError::AlreadyBootstrapped(id)) } else { Ok(joining) }
-}
-
-/// Returns the identity of a member that joins a running cluster under this id.
-async fn joining_identity(
-    dialer: &Dialer,
-    remote: &RemoteCluster,
-    id: u64,
-) -> Result<StoredIdentity, BootstrapError> {
-    check_compatible(dialer, remote, id).await?;
-    Ok(identity_in(remote, id))
-}
-
-fn identity_in(remote: &RemoteCluster, id: u64) -> StoredIdentity {
-    let known = |member: &RemoteMember| InitialMember {
-        id: member.id,
-        name: member.name.clone(),
-        peer_urls: member.peer_urls.clone(),
-    };
-    let members = remote.members.iter().map(known).collect();
-    StoredIdentity::of_running_cluster(id, remote.cluster_id, members)
-}
-
-/// Checks that the peers run rusd with a compatible protocol, and that the cluster version is ours
-/// or one minor version older. During a downgrade only members of the target version may join, as
-/// in etcd: others would block it.
-async fn check_compatible(
-    dialer: &Dialer,
-    remote: &RemoteCluster,
-    id: u64,
-) -> Result<(), BootstrapError> {
-    let (oldest, newest) = remote.protocol.ok_or(BootstrapError::NotRusd)?;
-    let (our_oldest, our_newest) = rusd_network::protocol();
-    if oldest.max(our_oldest) > newest.min(our_newest) {
-        return Err(BootstrapError::Incompatible);
-    }
-    let others = remote.members.iter().filter(|member| member.id != id);
-    let urls: Vec<String> = others.flat_map(|member| member.peer_urls.clone()).collect();
-    let (major, minor) = major_minor(ETCD_VERSION).expect("our own version is one");
-    let Ok(found) = tokio::time::timeout(JOIN_TIMEOUT, decided_version(dialer, &urls)).await else {
-        return Err(BootstrapError::Incompatible);
-    };
-    let is_downgrading = remote::is_downgrading(dialer, &urls, JOIN_TIMEOUT).await;
-    let fits = match is_downgrading {
-        true => found == (major, minor + 1),
-        false => found <= (major, minor) && found >= (major, minor - 1),
-    };
-    if is_downgrading && !fits {
-        tracing::warn!(
-            "cannot join: the cluster is being downgraded from this version; `etcdctl downgrade \
-             cancel` cancels the downgrade"
-        );
-    }
-    if fits { Ok(()) } else { Err(BootstrapError::Incompatible) }
-}
-
-/// Waits until the cluster version is decided, which takes a moment in a new cluster.
-async fn decided_version(dialer: &Dialer, urls: &[String]) -> (u64, u64) {
-    loop {
-        if let Some(version) = remote::cluster_version(dialer, urls, JOIN_TIMEOUT).await {
-            return version;
-        }
-        tokio::time::sleep(Duration::from_millis(50)).await;
-    }
-}
-
-fn other_urls(config: &Config) -> Vec<String> {
-    config
-        .initial_cluster
-        .iter()
-        .filter(|(name, _)| *name != config.name)
-        .flat_map(|(_, urls)| urls.clone())
-        .collect()
-}
-
 #[cfg(test)]
 mod tests {
     use super::super::errors::bootstrapped;
     use super::*;
+    use crate::initial_cluster::our_id;
     use rusd_config::Flags;
     use std::path::Path;
 
@@ -634,92 +506,5 @@ mod tests {
                 "{refusal}"
             );
         }
-    }
-
-    /// A mock peer that lists these members: (id, peer URL, started).
-    async fn peer(listener: tokio::net::TcpListener, members: Vec<(u64, String, bool)>) {
-        use tokio::io::{AsyncReadExt, AsyncWriteExt};
-        let record = |(id, url, started): &(u64, String, bool)| serde_json::json!({ "id": id, "peerURLs": [url], "clientURLs": if *started { vec!["http://127.0.0.1:1"] } else { vec![] } });
-        let list =
-            serde_json::Value::from(members.iter().map(record).collect::<Vec<_>>()).to_string();
-        while let Ok((mut stream, _)) = listener.accept().await {
-            let mut request = [0; 1024];
-            let read = stream.read(&mut request).await.unwrap_or(0);
-            let body = if request[..read].starts_with(b"GET /version") {
-                r#"{"etcdcluster":"3.7.0"}"#
-            } else {
-                &list
-            };
-            let (protocol, length) = (remote::protocol_header(1), body.len());
-            let head = "HTTP/1.1 200 OK\r\nX-Etcd-Cluster-ID: 9\r\nConnection: close\r\n";
-            let response = format!(
-                "{head}{}: {protocol}\r\nContent-Length: {length}\r\n\r\n{body}",
-                remote::PROTOCOL_HEADER
-            );
-            let _ = stream.write_all(response.as_bytes()).await;
-        }
-    }
-
-    /// Joins as `c`, with two peers that respond with these lists.
-    async fn joined(lists: [&[(u64, usize, bool)]; 2]) -> Result<u64, String> {
-        let listeners =
-            [(); 2].map(|()| std::net::TcpListener::bind("127.0.0.1:0").expect("a free port"));
-        let mut urls: Vec<String> = listeners
-            .iter()
-            .map(|it| format!("http://{}", it.local_addr().expect("bound")))
-            .collect();
-        urls.push("http://127.0.0.1:1".into());
-        for (listener, list) in listeners.into_iter().zip(lists) {
-            listener.set_nonblocking(true).expect("it can");
-            let listener = tokio::net::TcpListener::from_std(listener).expect("it can");
-            tokio::spawn(peer(
-                listener,
-                list.iter().map(|(id, url, started)| (*id, urls[*url].clone(), *started)).collect(),
-            ));
-        }
-        let directory = tempfile::tempdir().expect("a directory");
-        let cluster = format!("--initial-cluster=a={},b={},c={}", urls[0], urls[1], urls[2]);
-        let flags = [
-            "--name=c",
-            "--initial-advertise-peer-urls=http://127.0.0.1:1",
-            "--initial-cluster-state=existing",
-            &cluster,
-        ];
-        join(&config(directory.path(), &flags), &Dialer::default())
-            .await
-            .map(|stored| stored.member_id)
-            .map_err(|error| error.to_string())
-    }
-
-    #[tokio::test]
-    async fn a_lagging_peer_does_not_reject_a_joining_member() {
-        let newest = [(1, 0, true), (2, 1, true), (7, 2, false)];
-        assert_eq!(joined([&newest, &newest]).await, Ok(7));
-        assert_eq!(
-            joined([&[(1, 0, true), (2, 1, true)], &newest]).await,
-            Ok(7),
-            "it doesn't know of us yet"
-        );
-        assert_eq!(
-            joined([&[(1, 0, true), (2, 1, true), (5, 2, true)], &newest]).await,
-            Ok(7),
-            "nor that another was removed"
-        );
-        let started = [(1, 0, true), (2, 1, true), (7, 2, true)];
-        for lists in [[&started, &newest], [&started, &started]] {
-            assert!(
-                joined(lists.map(|list| &list[..]))
-                    .await
-                    .expect_err("wiped")
-                    .starts_with("member 7 has already been bootstrapped")
-            );
-        }
-        let unknown = [(1, 0, true), (2, 1, true)];
-        assert!(
-            joined([&unknown, &unknown])
-                .await
-                .expect_err("never added")
-                .ends_with("member count is unequal")
-        );
     }
 }

@@ -97,43 +97,37 @@ fn difference(advertised: &[String], cluster: &[String]) -> String {
         .map_or_else(String::new, |(ours, theirs)| format!("resolved urls: {ours:?} != {theirs:?}"))
 }
 
-/// Returns the id under which the cluster knows our URLs. Every member of the cluster must be in
-/// `--initial-cluster` with its own URLs.
+/// Returns the id under which the cluster knows our URLs. The other entries of `--initial-cluster`
+/// only name peers to ask, so they may be outdated or incomplete. The errors are etcd's.
 pub(crate) fn our_id(config: &Config, remote: &RemoteCluster) -> Result<u64, BootstrapError> {
-    let peers = || {
-        remote
-            .members
-            .iter()
-            .flat_map(|member| member.peer_urls.clone())
-            .collect::<Vec<_>>()
-            .join(",")
-    };
-    if remote.members.len() != config.initial_cluster.len() {
-        return Err(BootstrapError::CountUnequal(peers()));
+    let listed = &config.initial_cluster;
+    let (_, own) = listed
+        .iter()
+        .find(|(name, _)| *name == config.name)
+        .ok_or_else(|| BootstrapError::NoLocalName(config.name.clone()))?;
+    // A stale record can make two names resolve alike. So DNS decides only among the members that
+    // no entry has literally. Entries that share a name are merged, so each URL counts by itself.
+    let is_listed = |url: &String| listed.iter().any(|(_, urls)| urls.contains(url));
+    let mut unlisted =
+        Vec::from_iter(remote.members.iter().filter(|it| !it.peer_urls.iter().any(is_listed)));
+    let literal = remote.members.iter().find(|it| equal_urls(&it.peer_urls, own));
+    // A member that has not started is the likelier one.
+    unlisted.sort_by_key(|it| !it.client_urls.is_empty());
+    let resolved = || unlisted.iter().copied().find(|it| same_urls(&it.peer_urls, own));
+    if let Some(member) = literal.or_else(resolved) {
+        return Ok(member.id);
     }
-    // A stale record can make two names resolve alike. So DNS decides only among the entries that
-    // no member has literally, and each of those stands for one member.
-    let mut unclaimed: Vec<_> = config.initial_cluster.iter().collect();
-    unclaimed.retain(|(_, urls)| !remote.members.iter().any(|it| equal_urls(&it.peer_urls, urls)));
-    let mut ours = None;
-    for member in &remote.members {
-        let unmatched = || BootstrapError::Unmatched {
-            peers: peers(),
-            id: member.id,
-            urls: member.peer_urls.join(" "),
-        };
-        let literal =
-            config.initial_cluster.iter().find(|(_, urls)| equal_urls(&member.peer_urls, urls));
-        let resolved = || {
-            let at = unclaimed.iter().position(|(_, urls)| same_urls(&member.peer_urls, urls))?;
-            Some(unclaimed.remove(at))
-        };
-        let (name, _) = literal.or_else(resolved).ok_or_else(unmatched)?;
-        if *name == config.name {
-            ours = Some(member.id);
+    let peers = Vec::from_iter(remote.members.iter().flat_map(|it| it.peer_urls.clone())).join(",");
+    let mut unmatched = remote
+        .members
+        .iter()
+        .filter(|it| !listed.iter().any(|(_, urls)| same_urls(&it.peer_urls, urls)));
+    Err(match unmatched.next().filter(|_| remote.members.len() == listed.len()) {
+        Some(member) => {
+            BootstrapError::Unmatched { peers, id: member.id, urls: member.peer_urls.join(" ") }
         }
-    }
-    ours.ok_or_else(|| BootstrapError::NoLocalName(config.name.clone()))
+        None => BootstrapError::CountUnequal(peers),
+    })
 }
 
 /// Whether two lists have literally the same URLs, in any order.

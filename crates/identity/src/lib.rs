@@ -17,6 +17,7 @@ mod etcd_markers;
 pub mod fenced;
 pub mod ignored_flags;
 mod initial_cluster;
+mod join;
 pub mod remote;
 pub mod repair_record;
 

@@ -2,6 +2,7 @@
 //! before this one is a member itself.
 
 use bytes::Bytes;
+use futures::stream::{FuturesUnordered, StreamExt};
 use rusd_client::http1::{self, HttpError};
 pub use rusd_client::{channel, urls_of};
 use rusd_config::names::major_minor;
@@ -66,19 +67,37 @@ struct Versions {
     etcdcluster: String,
 }
 
-/// Queries the URLs in turn, each for at most `timeout`, and returns the first response, as etcd
-/// does.
+/// Queries the URLs concurrently, and returns the first response.
 pub async fn first(
     dialer: &Dialer,
     peer_urls: &[String],
     timeout: Duration,
 ) -> Option<RemoteCluster> {
-    for url in peer_urls {
-        if let Some(remote) = with_timeout(url, timeout, members(dialer, url)).await {
-            return Some(remote);
-        }
+    first_of(peer_urls.iter().map(|url| with_timeout(url, timeout, members(dialer, url)))).await
+}
+
+/// Queries all URLs concurrently until a response `suffices`, so that a silent peer delays no
+/// caller who has its answer. Returns the responses so far.
+pub async fn until(
+    dialer: &Dialer,
+    peer_urls: &[String],
+    timeout: Duration,
+    suffices: impl Fn(&RemoteCluster) -> bool,
+) -> Vec<RemoteCluster> {
+    let mut requests: FuturesUnordered<_> =
+        peer_urls.iter().map(|url| with_timeout(url, timeout, members(dialer, url))).collect();
+    let mut responses = Vec::new();
+    while !responses.last().is_some_and(&suffices)
+        && let Some(response) = requests.next().await
+    {
+        responses.extend(response);
     }
-    None
+    responses
+}
+
+/// Runs the requests concurrently, and returns the first result.
+async fn first_of<T>(requests: impl Iterator<Item = impl Future<Output = Option<T>>>) -> Option<T> {
+    FuturesUnordered::from_iter(requests).filter_map(std::future::ready).next().await
 }
 
 /// Whether requests to all these URLs time out, without even an error.
@@ -99,23 +118,24 @@ pub async fn cluster_version(
     peer_urls: &[String],
     timeout: Duration,
 ) -> Option<(u64, u64)> {
-    for url in peer_urls {
-        let version = with_timeout(url, timeout, version(dialer, url)).await;
-        if let Some(version) = version.and_then(|text| major_minor(&text)) {
-            return Some(version);
-        }
-    }
-    None
+    first_of(peer_urls.iter().map(|url| async move {
+        major_minor(&with_timeout(url, timeout, version(dialer, url)).await?)
+    }))
+    .await
 }
 
-/// Whether the cluster is being downgraded, from the first peer that knows.
+/// Whether the cluster is being downgraded, from the first peer that knows; false if none does.
 pub async fn is_downgrading(dialer: &Dialer, peer_urls: &[String], timeout: Duration) -> bool {
-    for url in peer_urls {
-        if let Some(enabled) = with_timeout(url, timeout, downgrade(dialer, url)).await {
-            return enabled;
-        }
-    }
-    false
+    downgrade_state(dialer, peer_urls, timeout).await.unwrap_or(false)
+}
+
+/// Like [`is_downgrading`]; `None` if no peer knows.
+pub(crate) async fn downgrade_state(
+    dialer: &Dialer,
+    peer_urls: &[String],
+    timeout: Duration,
+) -> Option<bool> {
+    first_of(peer_urls.iter().map(|url| with_timeout(url, timeout, downgrade(dialer, url)))).await
 }
 
 /// Returns the body of `GET path`, from the first of these URLs that serves it.

@@ -27,7 +27,7 @@ use crate::requests::principal::Principal;
 use crate::requests::propose::Proposer;
 use rusd_config::{Config, urls};
 use rusd_identity as identity;
-use rusd_network::membership::{STANDBYS_MAX, UnsafeChange, Voters};
+use rusd_network::membership::{STANDBYS_MAX, UnsafeChange, Voters, is_voter};
 use rusd_network::{Client, Liveness, TrafficClass, pb};
 use rusd_storage::Rejection;
 use rusd_storage::apply::State;
@@ -142,7 +142,7 @@ impl Members {
     ) -> Result<(MemberRecord, Vec<MemberRecord>), Error> {
         let role = if learner { MemberRole::Learner } else { MemberRole::PendingVoter };
         let record = self.new_member(peer_urls, role)?;
-        self.check_strict(|view| view.may_add(learner))?;
+        self.check_strict(self.age_for_addition(learner), |view| view.may_add(learner))?;
         let members = self.change(Change::Add(record.clone()), actor).await?;
         Ok((record, members))
     }
@@ -199,14 +199,25 @@ impl Members {
         &self.liveness
     }
 
+    /// How old the connections must be for an addition. A learner changes no quorum, and a new
+    /// voter raises it only once it has caught up. But beside a voter that has never started, it
+    /// raises the quorum at once. etcd's tests also expect the wait in a newly bootstrapped cluster.
+    fn age_for_addition(&self, learner: bool) -> Duration {
+        let is_initial = self.state.membership_position().is_none_or(|at| at.index == 0);
+        let have_started = self.state.all_members(|it| !is_voter(it) || it.data_dir_id != 0);
+        if !is_initial && (learner || have_started) { Duration::ZERO } else { HEALTHY_AFTER }
+    }
+
+    /// Only connections that have been up for `age` count.
     fn check_strict(
         &self,
+        age: Duration,
         rule: impl Fn(Voters<'_>) -> Result<(), UnsafeChange>,
     ) -> Result<(), Error> {
         if !self.strict {
             return Ok(());
         }
-        let healthy = |id| self.connected_for(id).is_some_and(|linked| linked >= HEALTHY_AFTER);
+        let healthy = |id| self.connected_for(id).is_some_and(|linked| linked >= age);
         Ok(self.evaluate(&healthy, rule)?)
     }
 
@@ -231,7 +242,9 @@ impl Members {
         actor: &Principal,
     ) -> Result<Vec<MemberRecord>, Error> {
         match &mut change {
-            Change::Remove(id) => self.check_strict(|view| view.may_remove(*id, self.me))?,
+            Change::Remove(id) => {
+                self.check_strict(HEALTHY_AFTER, |view| view.may_remove(*id, self.me))?
+            }
             Change::Update(record) => record.peer_urls = parse(&record.peer_urls)?,
             _ => {}
         }
