@@ -13,7 +13,9 @@
 use crate::call::CallError;
 use crate::cause::cause;
 use crate::channel::{Client, PeerLinks, TrafficClass};
+use crate::membership::Verdict;
 use crate::pb::{DiskSpace, Inflow, PingRequest, PingResponse};
+use crate::peer_admission::parse_rejection;
 use crate::prober::{Probe, Prober};
 use crate::tick;
 use crate::timeouts::{MAX_PING_INTERVAL, PING_RETRY_DELAY};
@@ -78,12 +80,14 @@ pub struct Liveness {
     links: Arc<PeerLinks>,
     peers: Mutex<HashMap<u64, PeerState>>,
     changed: watch::Sender<u64>,
+    listed_as_standby_at: watch::Sender<u64>,
 }
 
 impl Liveness {
     /// Nothing is known before [`Self::run`].
     pub fn new(links: Arc<PeerLinks>) -> Arc<Self> {
-        Arc::new(Self { links, peers: Mutex::default(), changed: watch::Sender::new(0) })
+        let (peers, changed, listed_as_standby_at) = Default::default();
+        Arc::new(Self { links, peers, changed, listed_as_standby_at })
     }
 
     /// Returns the result of the last ping; `None` if the member is unreachable.
@@ -100,6 +104,23 @@ impl Liveness {
     /// Pings the member now, for callers that can't rely on the last periodic ping.
     pub async fn responds(&self, id: u64) -> bool {
         self.ping(id).await.is_ok()
+    }
+
+    /// Pings the member now. Returns its verdict on this member; `None` if it sends none.
+    pub async fn verdict_of(&self, id: u64) -> Option<Verdict> {
+        match self.ping(id).await {
+            Ok(_) => Some(Verdict::Welcome),
+            // Another member may have taken its address.
+            Err(CallError::Failed(status)) => parse_rejection(&status)
+                .filter(|rejection| [0, id].contains(&rejection.member_id))
+                .map(|rejection| rejection.verdict),
+            Err(_) => None,
+        }
+    }
+
+    /// The index of the newest membership in which a peer has listed this member as a standby.
+    pub fn listed_as_standby_at(&self) -> watch::Receiver<u64> {
+        self.listed_as_standby_at.subscribe()
     }
 
     /// Changes whenever a member becomes reachable or unreachable.
@@ -219,6 +240,10 @@ impl Liveness {
         let answer = answer?;
         self.links.set_rejection(id, None);
         self.links.conflicts.resolve(id);
+        self.listed_as_standby_at.send_if_modified(|known| {
+            let before = std::mem::replace(known, answer.caller_is_standby_at.max(*known));
+            before != *known
+        });
         metrics.round_trips.0.took(begin.elapsed());
         Ok(answer)
     }

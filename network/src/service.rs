@@ -389,7 +389,10 @@ impl StreamAdmission {
         self.seen = now;
         // The caller's membership position dates from when the stream was opened, and may be stale.
         // So it may wrongly be rejected as `Stranger`.
-        parts.check_admission(&self.caller).is_ok()
+        // Nor is a rejection recorded. That would count as a sign of life, but this may be a write
+        // to a caller that is long dead.
+        let record = parts.links.roster.record(self.caller.member_id);
+        membership::admit(&parts.links.me(), &self.caller, record) == Verdict::Welcome
     }
 }
 

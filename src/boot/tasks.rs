@@ -256,9 +256,7 @@ pub fn for_background_work(
     group.start_background("leader priority", server, |server| {
         Box::pin(leader_priority::watch(server))
     });
-    group.start_background("standby lag", server, |server| {
-        Box::pin(rusd_server::standby::lag::measure(server))
-    });
+    group.start_background("standby", server, |server| Box::pin(rusd_server::standby::run(server)));
     group.start_background("disk probe", server, |server| Box::pin(slow_disk::probe(server)));
     group.start_background("quorum", server, |server| Box::pin(quorum_loss::watch(server)));
     group

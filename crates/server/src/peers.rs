@@ -115,9 +115,13 @@ impl StateRoster {
         loop {
             changed.borrow_and_update();
             self.refresh();
+            // The position is read first, so that it is never newer than the record.
+            let at = self.state.membership_position().unwrap_or_default();
             let members = self.state.members();
             let own = members.iter().find(|record| record.id == consensus.member_id());
-            consensus.role.update(|sources| sources.by_record = own.map(MemberRecord::role));
+            consensus.role.update(|sources| {
+                (sources.by_record, sources.record_at) = (own.map(MemberRecord::role), at.index);
+            });
             let links = consensus.links();
             links
                 .table
@@ -202,7 +206,12 @@ impl LocalMember for PeerHandler {
         self.server.members.presence().record_contact(from);
         let consensus = &self.server.consensus;
         let traffic = consensus.links().metrics(from);
+        // The position is read first, so that it is never newer than the role.
+        let membership = self.server.state.membership_position();
         pb::PingResponse {
+            caller_is_standby_at: membership
+                .filter(|_| self.server.state.is_standby(from))
+                .map_or(0, |at| at.index),
             inflow: Some(pb::Inflow {
                 replicated_bytes: traffic.replicated_bytes.get(),
                 forwarded_bytes: traffic.forwarded_bytes.get(),

@@ -474,6 +474,9 @@ pub struct PingResponse {
     /// 0 while it would be a bad leader
     #[prost(uint64, tag = "24")]
     pub leader_priority: u64,
+    /// The log index of its applied membership, if that lists the caller as a standby; otherwise 0.
+    #[prost(uint64, tag = "25")]
+    pub caller_is_standby_at: u64,
 }
 /// The bytes that have arrived from the caller, also of incomplete messages.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]

@@ -33,7 +33,7 @@ pub use admission::{MemberBinding, Verdict, admit};
 pub use bootstrap::{BootstrapAction, GracePeriod, InitialPeer, decide_bootstrap, votes_for};
 pub use fencing::{Acknowledged, FencingReason, LocalView, Rejection, Rejections};
 pub(crate) use fencing::{MAX_PEERS, lost_vote};
-pub use standbys::{PromotionRefusal, STANDBYS_MAX, first_voter, may_promote};
+pub use standbys::{PromotionFacts, PromotionRefusal, STANDBYS_MAX, first_voter, may_promote};
 pub use standing::Standing;
 pub use voters::{UnsafeChange, Voters, is_voter};
 

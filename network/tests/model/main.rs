@@ -252,4 +252,16 @@ fn several_operators_promote_the_standbys() {
     let mut three = site(4, 0, 0);
     three.before.extend([Action::Crash(3), Action::Write(0), Action::Crash(0)]);
     check(&three, &[]);
+    // The third voter sleeps through the switch that leaves only the first.
+    let mut slept = Scenario {
+        properties: properties.clone(),
+        ..with_standbys(empty(3, 3, &[Promotion, Write, Partition], 1, 1))
+    };
+    slept.before.extend([
+        Action::Crash(2),
+        Action::Switch(0, 12),
+        Action::Switch(0, 11),
+        Action::Crash(0),
+    ]);
+    check(&slept, &[(DisabledRule::NoStandbyIsLeftOut, ConnectedStandbysMakeOneCluster)]);
 }

@@ -3,8 +3,22 @@
 use crate::properties::Property;
 use crate::steps::{Action, EventKind, Scenario, State};
 use crate::world::{DisabledRule, Entry, Network, host_of, ids_on};
-use rusd_network::membership::{PromotionRefusal, first_voter, may_promote};
+use rusd_network::membership::{PromotionFacts, PromotionRefusal, first_voter, may_promote};
+use rusd_storage::command::MemberRole;
 use rusd_storage::types::LogPosition;
+
+/// A host from which this one, a voter by its own log, can have learned that it is a standby.
+fn informant(network: &Network<'_>, at: usize) -> Option<usize> {
+    let (member, id) = (network.member(at), network.disk(at).id);
+    network.running().find(|host| {
+        let peer = network.member(*host);
+        member.voters().contains(&id)
+            && network.are_connected(at, *host)
+            && peer.me.membership > member.me.membership
+            && peer.cluster.incarnation() == member.cluster.incarnation()
+            && peer.records.iter().any(|it| it.id == id && it.role() == MemberRole::Standby)
+    })
+}
 
 impl Scenario {
     pub fn site_actions(&self, network: &Network<'_>, state: &State, at: usize) -> Vec<Action> {
@@ -14,7 +28,8 @@ impl Scenario {
             actions.extend(member.peers.iter().map(|id| Action::Switch(at, *id)));
         }
         if self.kinds.contains(&EventKind::Promotion) {
-            let standbys = member.records.iter().filter(|it| it.is_standby);
+            let newest = informant(network, at).map_or(&**member, |host| network.member(host));
+            let standbys = newest.records.iter().filter(|it| it.role() == MemberRole::Standby);
             let all = standbys.fold(0_u8, |bits, it| bits | 1 << host_of(it.id));
             actions.extend(
                 (1..=all).filter(|site| site & !all == 0).map(|site| Action::Leave(at, site)),
@@ -53,11 +68,31 @@ impl Scenario {
 
     /// Returns the IDs of the site, if this host may take a step of its promotion.
     fn check_promotion(&self, network: &Network<'_>, at: usize, site: u8) -> Option<Vec<u64>> {
-        let records = &network.member(at).records;
-        let ids = ids_on(site, records);
-        match may_promote(network.disk(at).id, &ids, records, &|id| {
-            network.are_connected(at, host_of(id))
-        }) {
+        let (member, disk) = (network.member(at), network.disk(at));
+        let ids = ids_on(site, &member.records);
+        let promoted_with = match disk.departures.last() {
+            Some((own, _))
+                if disk
+                    .log
+                    .iter()
+                    .any(|it| matches!(it, Entry::KeepSite(_, site) if site == own)) =>
+            {
+                ids_on(*own, &member.records)
+            }
+            _ => Vec::new(),
+        };
+        let facts = PromotionFacts {
+            me: disk.id,
+            members: &member.cluster.members(),
+            voters: &member.voters(),
+            has_missed_switch: informant(network, at).is_some(),
+            promoted_with: &promoted_with,
+            is_verified: true,
+            leader_has_quorum: network.leaders[at].is_some_and(|leader| site >> leader & 1 == 0),
+            responds: &|id| network.are_connected(at, host_of(id)),
+            is_removed: &|id| member.cluster.is_removed(id),
+        };
+        match may_promote(&ids, &facts) {
             Err(PromotionRefusal::LeftOut(_))
                 if self.without == Some(DisabledRule::NoStandbyIsLeftOut) =>
             {

@@ -105,6 +105,10 @@ impl pb::sites_server::Sites for Api {
         let (server, (credentials, request)) = (self.server.clone(), unpack(request));
         self.access.require_root(&credentials).await?;
         let begun = uninterrupted(async move { promotion::begin(&server, request).await });
-        Ok(Response::new(pb::BeginResponse { last_revision: begun.await? }))
+        let last_revision = match begun.await? {
+            promotion::Begun::Here { last_revision } => last_revision,
+            promotion::Begun::Elsewhere => 0,
+        };
+        Ok(Response::new(pb::BeginResponse { last_revision }))
     }
 }

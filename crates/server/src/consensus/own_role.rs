@@ -3,12 +3,14 @@
 //! | source | role |
 //! |---|---|
 //! | `--rusd-canary` | canary, even if etcd has promoted it |
+//! | a peer with a newer membership | standby, after a switch that this member has missed |
 //! | its member record | the record's |
 //! | openraft, until there is a record | learner or voter |
 
 use parking_lot::Mutex;
 use rusd_storage::command::MemberRole;
 use std::sync::atomic::{AtomicU8, Ordering};
+use tokio::sync::watch;
 
 /// In the order of their discriminants.
 const ROLES: [MemberRole; 5] = [
@@ -25,12 +27,17 @@ pub struct OwnRole {
     sources: Mutex<Sources>,
     /// The result, which every request reads without a lock.
     role: AtomicU8,
+    changed: watch::Sender<()>,
 }
 
 #[derive(Debug, Default)]
 pub struct Sources {
     pub is_canary: bool,
     pub by_record: Option<MemberRole>,
+    /// The log index of the membership that has that record.
+    pub record_at: u64,
+    /// That of the newest one in which a peer lists this member as a standby.
+    pub standby_at: u64,
     pub is_learner_in_raft: bool,
 }
 
@@ -38,6 +45,7 @@ impl Sources {
     fn role(&self) -> MemberRole {
         match self.by_record {
             _ if self.is_canary => MemberRole::Canary,
+            Some(_) if self.standby_at > self.record_at => MemberRole::Standby,
             Some(role) => role,
             None if self.is_learner_in_raft => MemberRole::Learner,
             None => MemberRole::Voter,
@@ -61,7 +69,17 @@ impl OwnRole {
     pub fn update(&self, change: impl FnOnce(&mut Sources)) {
         let mut sources = self.sources.lock();
         change(&mut sources);
-        self.role.store(sources.role() as u8, Ordering::Release);
+        let role = sources.role() as u8;
+        if self.role.swap(role, Ordering::AcqRel) != role {
+            self.changed.send_replace(());
+        }
+    }
+
+    /// Waits until this member is a standby, or until it is none.
+    pub async fn wait_until_standby(&self, is_standby: bool) {
+        let mut changed = self.changed.subscribe();
+        // `self` is the sender.
+        let _ = changed.wait_for(|()| (self.get() == MemberRole::Standby) == is_standby).await;
     }
 }
 
@@ -78,6 +96,12 @@ mod tests {
             own.update(|sources| sources.by_record = Some(role));
             assert_eq!(own.get(), role);
         }
+        own.update(|it| {
+            (it.by_record, it.record_at, it.standby_at) = (Some(MemberRole::Voter), 4, 5)
+        });
+        assert_eq!(own.get(), MemberRole::Standby, "it has missed a switch");
+        own.update(|sources| sources.record_at = 6);
+        assert_eq!(own.get(), MemberRole::Voter, "and a switch back");
         let canary = OwnRole::new(true);
         canary.update(|sources| sources.by_record = Some(MemberRole::Voter));
         assert_eq!(canary.get(), MemberRole::Canary);

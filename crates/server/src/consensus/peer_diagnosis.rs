@@ -27,6 +27,9 @@ use std::time::Duration;
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
 /// Timeout for the TCP connect.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
+/// Standbys leave their voters one at a time, so every promotion has a conflict that ends by
+/// itself. This outlasts it, and the time for which a conflict is remembered.
+const PROMOTION_SECS: u64 = 10;
 
 /// A member's name, or its id if it has none yet. Initial members get their names from
 /// `--initial-cluster` before they start.
@@ -76,11 +79,21 @@ pub async fn log_conflicts(server: &Server) {
     let conflicts = &server.consensus.links().conflicts;
     loop {
         conflicts.changed().await;
-        let mut reminder = LogBackoff::after(0);
+        let is_promoted = server.roster.departure().incarnation != 0;
+        let has_two_sites = is_promoted || server.consensus.is_standby();
+        let mut reminder = LogBackoff::after(if has_two_sites { PROMOTION_SECS } else { 0 });
         while let peers @ [_, ..] = &conflicts.peers()[..] {
             if reminder.is_due() {
                 let names: Vec<String> = peers.iter().map(|id| name(server, *id)).collect();
-                let text = other_incarnation(server.identity.member_id, &names.join(", "));
+                let names = names.join(", ");
+                let text = match has_two_sites {
+                    true => format!(
+                        "history conflict: the data of {names} belong to another history of this \
+                         cluster. After a promotion, stop the members of the former site, and bring \
+                         each back with `rusd rejoin --standby`. `rusd status` names the next step"
+                    ),
+                    false => other_incarnation(server.identity.member_id, &names),
+                };
                 tracing::error!(revision = server.state.store().revision(), "{text}");
             }
             tick::next().await;

@@ -131,7 +131,7 @@ impl Driver<'_> {
             is_paused: paused_since.is_some(),
             is_stalled: paused_since.is_some_and(|since| since.elapsed() > PAUSE_TIMEOUT),
             is_lone: peers(self.state, self.me()).is_empty(),
-            has_waited: self.shared.lock().attempts.has_waited(),
+            has_waited: self.has_waited(),
             veto: veto(self.config, &self.repair.record.borrow()),
             is_starting: false,
             is_futile: false,
@@ -224,6 +224,11 @@ impl Driver<'_> {
             }
         }
         Ok(Event::Done)
+    }
+
+    /// Whether this repair has given its peers enough time.
+    pub fn has_waited(&self) -> bool {
+        self.shared.lock().attempts.has_waited()
     }
 
     /// A learner that is down must not take the majority from the voters.

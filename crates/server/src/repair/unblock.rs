@@ -2,14 +2,19 @@
 
 use super::driver::Driver;
 use super::machine::Event;
+use super::survey::Survey;
 use super::{TaskError, between_entries, is_blocked, peers};
 use crate::Server;
+use crate::consensus::membership::MembershipChange;
 use bytes::Bytes;
 use futures::stream::{FuturesUnordered, StreamExt};
-use rusd_network::{Client, PeerLinks, TrafficClass, pb};
+use rusd_config::RepairMode;
+use rusd_network::{Client, PeerLinks, TrafficClass, pb, tick};
 use rusd_storage::LogPosition;
 use rusd_storage::apply::{Pause, quoted};
-use rusd_storage::command::DeltaTxn;
+use rusd_storage::command::change_member::Change;
+use rusd_storage::command::proposal::Command;
+use rusd_storage::command::{ChangeMember, DeltaTxn, EncodedProposal, EntryPayloadKind, Proposal};
 use rusd_storage::raft::Substitute;
 
 impl Driver<'_> {
@@ -31,6 +36,7 @@ impl Driver<'_> {
             let is_stuck =
                 resumed.is_err() || (is_blocked(self.state) && self.state.applied() == before);
             match pause {
+                Some(_) if is_stuck && self.remove_absent_standbys().await => continue,
                 Some(Pause::Unreadable(at)) if is_stuck && self.reject(at).await => continue,
                 Some(Pause::UnfitDelta(_, txn)) if is_stuck => {
                     let keys: Vec<_> = txn.bases().map(|(key, _)| quoted(key)).collect();
@@ -65,17 +71,76 @@ impl Driver<'_> {
     /// An earlier process may have acknowledged an older entry, which must therefore not fail.
     async fn reject(&self, at: LogPosition) -> bool {
         at.index >= self.repair.first_new_index
-            && self.state.members().len() == 1
+            && self.is_alone().await
             && between_entries(self.consensus, self.engine, move |it| Box::pin(it.reject(at)))
                 .await
                 .is_ok()
     }
 
+    /// The entry of a forced start comes after the one that is stuck, so only Raft's membership
+    /// shows it.
+    async fn is_alone(&self) -> bool {
+        self.consensus.effective_membership().await.is_ok_and(|it| it.peer_urls.len() == 1)
+    }
+
+    /// Lets a sole voter go on as the only member, if no standby has responded for as long as a
+    /// repair waits for any peer. Returns whether it has removed them.
+    ///
+    /// They cannot stay members: they would apply the write that fails here, and give the later
+    /// ones other revisions. A removed standby exits, and keeps its intact data.
+    async fn remove_absent_standbys(&self) -> bool {
+        let me = self.me();
+        let mut others = self.state.members();
+        others.retain(|it| it.id != me);
+        let Ok(mut next) = self.consensus.effective_membership().await else { return false };
+        let is_due = self.config.repair_mode() != RepairMode::Off
+            && self.has_waited()
+            && self.consensus.is_leader()
+            && next.at == self.state.membership_position()
+            && next.voters.iter().eq([&me])
+            && !others.is_empty()
+            && others.iter().all(|it| !it.role().may_be_awaited());
+        if !is_due {
+            return false;
+        }
+        let ids = Vec::from_iter(others.iter().map(|it| it.id));
+        let survey = Survey::take(self.consensus.links(), &ids, 0).await;
+        if survey.responses.iter().any(|(_, response)| response.is_some()) {
+            return false;
+        }
+        next.peer_urls.retain(|id, _| *id == me);
+        let change = ChangeMember { change: Some(Change::KeepOnly(me)) };
+        let proposal =
+            Proposal { command: Some(Command::ChangeMember(change)), ..Proposal::default() };
+        let Ok(encoded) = EncodedProposal::of(&proposal, EntryPayloadKind::Members) else {
+            return false;
+        };
+        let (base, term) = (next.at, self.consensus.term());
+        // That call returns only once the entry is applied, which is the caller's job.
+        let appended = async {
+            while !self.is_alone().await {
+                tick::next().await;
+            }
+        };
+        tokio::select! {
+            _ = self.consensus.change_membership(MembershipChange::Members(next), encoded, base, term) => {}
+            () = appended => {}
+        }
+        let is_alone = self.is_alone().await;
+        if is_alone {
+            let standbys = Vec::from_iter(others.into_iter().map(|it| it.name)).join(",");
+            tracing::error!(
+                standbys,
+                "removed the standbys, which do not respond, so that writes go on. Keep their data: \
+                 it may be the only intact copy"
+            );
+        }
+        is_alone
+    }
+
     async fn substitute_for(&self, txn: &DeltaTxn) -> Substitute {
-        // The entry of a forced start comes after this one, so only Raft's membership shows it.
-        let effective = self.consensus.effective_membership().await;
         let peers = peers(self.state, self.me());
-        if peers.is_empty() || effective.is_ok_and(|membership| membership.peer_urls.len() == 1) {
+        if peers.is_empty() || self.is_alone().await {
             return Substitute::Previous;
         }
         let written_at = self.state.store().revision() + 1;

@@ -34,6 +34,8 @@ pub(super) struct Samples {
 
 impl Samples {
     fn add(&mut self, sample: Sample) {
+        // After a promotion, the former incarnation's indexes may never be reached.
+        self.waiting.retain(|older| older.index < sample.index);
         if self.waiting.len() == SAMPLES_MAX {
             self.waiting = self.waiting.iter().copied().step_by(2).collect();
         }
@@ -73,13 +75,9 @@ pub async fn measure(server: &Server) {
     // The commit index is stored late. But a promotion keeps the whole log, so that counts.
     let end = super::stored_log_end(server).index;
     samples.lock().reached = load(&path).filter(|sample| sample.index <= end);
-    let mut members = server.state.members_changed();
     let mut saved_at: Option<Instant> = None;
     loop {
-        while !server.state.is_standby(server.identity.member_id) {
-            // `server` keeps the sender alive.
-            let _ = members.changed().await;
-        }
+        server.consensus.role.wait_until_standby(true).await;
         let at = (Instant::now(), SystemTime::now());
         if let Some(index) = server.read.index_of_leader().await {
             samples.lock().add(Sample { index, at });
@@ -103,4 +101,8 @@ fn few_samples_wait_and_none_counts_early() {
     assert!(samples.waiting.len() <= SAMPLES_MAX);
     let reached = [0, 1, 4990].map(|applied| samples.reached(applied).map(|sample| sample.index));
     assert_eq!(reached, [None, Some(1), Some(4990)]);
+    samples.add(Sample { index: 4991, at: (Instant::now(), SystemTime::now()) });
+    assert!(
+        samples.waiting.len() == 1 && samples.reached(4991).is_some_and(|it| it.at.1 > UNIX_EPOCH)
+    );
 }

@@ -3,10 +3,12 @@
 //! | file | job |
 //! |---|---|
 //! | `lag.rs` | measures how old its data is |
+//! | `missed_switch.rs` | learns of its role from its peers |
 //! | `promotion.rs` | makes it part of a new cluster, when the voters are lost |
 //! | `switch.rs` | remembers the last switch of the sites |
 
 pub mod lag;
+mod missed_switch;
 pub mod promotion;
 pub mod switch;
 
@@ -29,4 +31,9 @@ pub fn stored_log_end(server: &Server) -> LogEnd {
     let (bounds, floor) = server.engine.log_bounds();
     let last = bounds.map(|(_, last)| last).max(floor);
     last.map_or_else(LogEnd::default, |last| LogEnd { term: last.term, index: last.index + 1 })
+}
+
+/// Runs on every member, since any may become a standby. It never returns.
+pub async fn run(server: &Server) {
+    tokio::join!(lag::measure(server), missed_switch::watch(server));
 }

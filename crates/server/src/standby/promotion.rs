@@ -3,13 +3,15 @@
 //! Neither step restarts the member. It sends its own openraft the appends of a leader that does
 //! not exist, so its entries are stored and applied like any others.
 
-use super::{lag, stored_log_end, switch};
+use super::{lag, missed_switch, stored_log_end, switch};
 use crate::{Error, Server};
 use futures::future::join_all;
 use prost::Message;
 use rusd_api::sites::{Ballot, BeginRequest, DescribeResponse, LeaveRequest, SiteMember};
 use rusd_identity::departure::Departure;
-use rusd_network::membership::{PromotionRefusal, Verdict, first_voter, is_voter, may_promote};
+use rusd_network::membership::{
+    PromotionFacts, PromotionRefusal, Verdict, first_voter, may_promote,
+};
 use rusd_storage::command::change_member::Change;
 use rusd_storage::command::proposal::Command;
 use rusd_storage::command::{self, MemberRecord, MemberRole, Proposal};
@@ -29,15 +31,19 @@ const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// What this member knows of the sites.
 pub fn describe(server: &Server) -> DescribeResponse {
-    let member = |record: MemberRecord| SiteMember {
-        id: record.id,
-        is_standby: record.role() == MemberRole::Standby,
-        responds: server.members.presence().seen(record.id).is_some(),
-        is_voter: is_voter(&record),
-        is_pending: record.role() == MemberRole::PendingVoter,
-        peer_urls: record.peer_urls,
-        name: record.name,
-        client_urls: record.client_urls,
+    let member = |record: MemberRecord| {
+        let is_me = record.id == server.identity.member_id;
+        let role = if is_me { server.consensus.role() } else { record.role() };
+        SiteMember {
+            id: record.id,
+            is_standby: role == MemberRole::Standby,
+            responds: server.members.presence().seen(record.id).is_some(),
+            is_voter: role.is_listed_as_voter(),
+            is_pending: role == MemberRole::PendingVoter,
+            peer_urls: record.peer_urls,
+            name: record.name,
+            client_urls: record.client_urls,
+        }
     };
     DescribeResponse {
         cluster_id: server.identity.cluster_id,
@@ -81,48 +87,55 @@ fn overtaken() -> Status {
     Status::aborted("another command is promoting the standbys")
 }
 
-/// Whether a member runs and is reachable, even if it is in another incarnation by now.
+/// Whether a member runs and is reachable, even if it is in another incarnation by now. Only the
+/// response to a new ping proves that.
 async fn responds(server: &Server, id: u64) -> bool {
     let liveness = server.members.presence();
+    let has_rejected = server.consensus.links().rejections.borrow().verdict_of(id).is_some();
     // Another ping to a lost host would only wait for its timeout.
-    (liveness.gone(id).is_none() && liveness.responds(id).await) || rejects(server, id)
+    (liveness.gone(id).is_none() || has_rejected)
+        && liveness.verdict_of(id).await.is_some_and(|it| it == Verdict::Welcome || has_parted(it))
 }
 
-fn rejects(server: &Server, id: u64) -> bool {
-    matches!(
-        server.consensus.links().rejections.borrow().verdict_of(id),
-        Some(Verdict::OtherHistory | Verdict::Removed | Verdict::Wiped)
-    )
+/// Whether a peer's verdict says that it is in another incarnation.
+fn has_parted(verdict: Verdict) -> bool {
+    matches!(verdict, Verdict::OtherHistory | Verdict::Removed | Verdict::Wiped)
 }
 
+/// Gathers the facts for [`may_promote`], and words its refusal.
 async fn check(server: &Server, ids: &[u64]) -> Result<(), Status> {
     let (me, members) = (server.identity.member_id, server.state.members());
     let others = members.iter().map(|it| it.id).filter(|id| *id != me && !ids.contains(id));
     let asked = others.map(|id| async move { responds(server, id).await.then_some(id) });
     let responding: Vec<u64> = join_all(asked).await.into_iter().flatten().collect();
-    // Without voters it can never be verified, so this is the last way to its data.
-    if !server.repair.condition().is_serving() && ids != [me] {
-        return Err(Status::failed_precondition(
-            "its data is unverified. Stop it, or promote it alone",
-        ));
-    }
-    let mut verdict = may_promote(me, ids, &members, &|id| responding.contains(&id));
-    // The leader may have a quorum that this member cannot reach.
-    if responding.contains(&server.consensus.believed_leader()) && server.read.has_quorum().await {
-        verdict = Err(PromotionRefusal::QuorumResponds);
-    }
-    let voters = server.consensus.voters();
-    // Another command has begun the new cluster since this one has looked.
-    let has_begun = |own: Ballot| voters.iter().all(|id| own.ids.contains(id) && ids.contains(id));
-    if ballot(server).is_some_and(has_begun) {
-        return Err(overtaken());
-    }
-    if voters.contains(&me) {
-        verdict = Err(PromotionRefusal::NoStandby);
-    }
-    Err(Status::failed_precondition(match verdict {
-        Ok(()) if !ids.iter().any(|id| server.state.is_removed(*id)) => return Ok(()),
-        Ok(()) => "one of the other standbys was removed from its cluster. Stop that one".into(),
+    let leader_has_quorum =
+        responding.contains(&server.consensus.believed_leader()) && server.read.has_quorum().await;
+    let effective = server.consensus.effective_membership().await.map_err(|_| Error::Stopped)?;
+    let at = effective.at.unwrap_or_default();
+    let votes = effective.voters.contains(&me);
+    let promoted_with = ballot(server).filter(|own| at.term > own.term).map(|own| own.ids);
+    let facts = PromotionFacts {
+        me,
+        members: &members,
+        voters: &Vec::from_iter(effective.voters),
+        // If its log gives it a vote, the peer must know more than that log.
+        has_missed_switch: match votes {
+            true => missed_switch::is_after(server, at.index),
+            false => server.consensus.is_standby() && !server.state.is_standby(me),
+        },
+        promoted_with: &promoted_with.unwrap_or_default(),
+        is_verified: server.repair.condition().is_serving(),
+        leader_has_quorum,
+        responds: &|id| responding.contains(&id),
+        is_removed: &|id| server.state.is_removed(id),
+    };
+    let name = |id| crate::consensus::peer_diagnosis::name(server, id);
+    Err(Status::failed_precondition(match may_promote(ids, &facts) {
+        Ok(()) => return Ok(()),
+        Err(PromotionRefusal::HasBegun) => return Err(overtaken()),
+        Err(PromotionRefusal::Unverified) => {
+            "its data is unverified. Stop it, or promote it alone".into()
+        }
         Err(PromotionRefusal::NoStandby) => {
             "it is no standby. If it is a voter, start it with --force-new-cluster instead".into()
         }
@@ -130,11 +143,34 @@ async fn check(server: &Server, ids: &[u64]) -> Result<(), Status> {
             "a quorum of the voters responds. Use `rusd switch`, which loses no write, or stop them"
                 .into()
         }
-        Err(PromotionRefusal::LeftOut(id)) => format!(
-            "the standby {} is still running. Promote it too, or stop it",
-            crate::consensus::peer_diagnosis::name(server, id)
-        ),
+        Err(PromotionRefusal::LeftOut(id)) => {
+            format!("the standby {} is still running. Promote it too, or stop it", name(id))
+        }
+        Err(PromotionRefusal::Removed(id)) => {
+            format!("the standby {} was removed from its cluster. Stop that one", name(id))
+        }
     }))
+}
+
+/// What a `LeaveRequest` asks for.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Leave {
+    /// Only the checks.
+    DryRun,
+    /// The departure into the incarnation with this id.
+    Into(u64),
+}
+
+/// The outcome of the second step.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Begun {
+    /// This call has begun the new incarnation.
+    Here {
+        /// The last revision of the old one.
+        last_revision: i64,
+    },
+    /// It is another member's turn, or an earlier call has begun it.
+    Elsewhere,
 }
 
 /// The first step. It must not be cancelled.
@@ -143,24 +179,22 @@ async fn check(server: &Server, ids: &[u64]) -> Result<(), Status> {
 /// The rules forbid it, or the disk has failed.
 pub async fn leave(server: &Server, request: LeaveRequest) -> Result<(), Status> {
     let LeaveRequest { ids, old_incarnation, new_incarnation } = request;
+    let leave = if new_incarnation == 0 { Leave::DryRun } else { Leave::Into(new_incarnation) };
     let _one_at_a_time = server.standby.promoting.lock().await;
     let before = server.roster.departure();
-    if new_incarnation != 0 && new_incarnation == before.incarnation {
+    if leave == Leave::Into(before.incarnation) {
         return Ok(());
     }
     let mut formers = before.formers.clone();
     formers.push(server.roster.incarnation());
     // A return to a former incarnation would change the ballot that others have seen there.
-    let returns = new_incarnation != 0 && formers.contains(&new_incarnation);
+    let returns = formers.iter().any(|former| leave == Leave::Into(*former));
     if old_incarnation != server.roster.incarnation() || returns {
         return Err(overtaken());
     }
     check(server, &ids).await?;
-    if new_incarnation == 0 {
-        return Ok(());
-    }
-    let mut departure =
-        Departure { incarnation: new_incarnation, formers, ids, ..Departure::default() };
+    let Leave::Into(incarnation) = leave else { return Ok(()) };
+    let mut departure = Departure { incarnation, formers, ids, ..Departure::default() };
     server.roster.set_departure(departure.clone());
     let result = close_log(server, &mut departure).await;
     server.roster.set_departure(if result.is_ok() { departure } else { before });
@@ -184,12 +218,11 @@ async fn close_log(server: &Server, departure: &mut Departure) -> Result<(), Sta
         .map_err(|error| Status::internal(error.to_string()))
 }
 
-/// The second step. Returns the last revision of the old incarnation, or 0 if it is not this
-/// member's turn. It must not be cancelled.
+/// The second step. It must not be cancelled.
 ///
 /// # Errors
 /// The rules forbid it, or a ballot is missing.
-pub async fn begin(server: &Server, request: BeginRequest) -> Result<i64, Status> {
+pub async fn begin(server: &Server, request: BeginRequest) -> Result<Begun, Status> {
     let BeginRequest { ballots, bump_revision } = request;
     if !(1..=BUMP_MAX).contains(&bump_revision) {
         return Err(Status::invalid_argument(format!("the bump must be from 1 to {BUMP_MAX}")));
@@ -204,12 +237,12 @@ pub async fn begin(server: &Server, request: BeginRequest) -> Result<i64, Status
         |it: &Ballot| (LogPosition { term: it.last_term, index: it.last_index }, it.member_id);
     let has_begun = !is_waiting(server) || server.consensus.voters() == [own.member_id];
     if has_begun || first_voter(ballots.iter().map(end)) != Some(own.member_id) {
-        return Ok(0);
+        return Ok(Begun::Elsewhere);
     }
     check(server, &own.ids).await?;
     // Another command may have taken one of them elsewhere since its ballot was read.
     for id in own.ids.iter().filter(|id| **id != own.member_id) {
-        if !server.members.presence().responds(*id).await && rejects(server, *id) {
+        if server.members.presence().verdict_of(*id).await.is_some_and(has_parted) {
             return Err(overtaken());
         }
     }
@@ -226,7 +259,7 @@ pub async fn begin(server: &Server, request: BeginRequest) -> Result<i64, Status
         last_revision = revision,
         "promoted this standby to a new cluster; the former voters are permanently removed"
     );
-    Ok(revision)
+    Ok(Begun::Here { last_revision: revision })
 }
 
 /// As a restore does, these entries end the alarms, skip to `revision`, and compact there. The
