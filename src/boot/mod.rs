@@ -63,6 +63,7 @@ use rusd_server::access::TokensError;
 use rusd_server::background::corruption;
 use rusd_server::background::publish::{self, PublishError};
 use rusd_server::consensus::{StartError, peer_diagnosis};
+use rusd_server::incarnation;
 use rusd_server::repair::Condition;
 use rusd_storage::StorageError;
 use rusd_storage::types::LogPosition;
@@ -512,7 +513,8 @@ async fn needs_ports_early(server: &Server, committed: Option<LogPosition>) {
     // serializable reads and `snapshot save` can get without a quorum.
     let is_guarded = server.config.is_orchestrated
         && committed.is_some()
-        && !server.config.initial_corrupt_check;
+        && !server.config.initial_corrupt_check
+        && incarnation::unfinished_restore(server).is_none();
     wait_for(|| {
         // A standby is needed most when its voters are lost.
         if server.consensus.is_standby() && server.roster.standing() == Standing::Joined {
@@ -562,6 +564,9 @@ async fn get_ready(
         Err(PublishError::Stopped) => return Ok(false),
         Err(PublishError::Wiped) => return Err(BootError::Wiped(server.identity.member_id)),
         published => published?,
+    }
+    if stop.run_until_cancelled(incarnation::finish_restore(server)).await.is_none() {
+        return Ok(false);
     }
     let directory = server.engine.directory();
     let _ = tokio::task::spawn_blocking(move || bootstrap::mark_joined(&directory)).await;

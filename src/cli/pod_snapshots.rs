@@ -3,13 +3,15 @@
 //! stopped for a restore, so `rusd join` restores a staged snapshot at the next start. It also
 //! restores the point of a continuous backup from which the chart starts a new cluster.
 
-use super::restore::bump_arg;
+use super::restore::{bump_arg, given_bump};
 use super::utl::LocalFiles;
 use super::{EXIT_FAILURE, print, print_stderr};
 use clap::{Arg, ArgAction, ArgMatches, Command, value_parser};
 use rusd_backup::continuous::Archive;
 use rusd_backup::continuous::catalog::Catalog;
 use rusd_backup::continuous::target::RestorePoint;
+use rusd_backup::high_water::clock_bump;
+use rusd_backup::restore::BUMP_STEP;
 use rusd_config::Config;
 use rusd_ctl::utl::DataFiles;
 use rusd_ops::admin::Admin;
@@ -22,7 +24,8 @@ use std::time::Duration;
 /// Subdirectory of the data directory with a staged restore: the two files below.
 const STAGED_DIR: &str = "restore.staged";
 const SNAPSHOT_FILE: &str = "snapshot.db";
-/// Holds `--bump-revision`. It is written last, so it also marks the snapshot as complete.
+/// Holds `--bump-revision`, or nothing. It is written last, so it also marks the snapshot as
+/// complete.
 const BUMP_FILE: &str = "bump-revision";
 /// A forgotten restore must not discard the writes of weeks when the pod is rescheduled.
 const STAGED_TTL: Duration = Duration::from_secs(3600);
@@ -91,7 +94,7 @@ pub fn stage(matches: &ArgMatches) -> ExitCode {
     if matches.get_flag("cancel") {
         return print("No restore is staged.\n");
     }
-    match receive(&staged, *matches.get_one("bump-revision").expect("it has a default")) {
+    match receive(&staged, given_bump(matches)) {
         Ok(()) => print(
             "Staged. Do the same in every other pod, then delete all pods within an hour: they \
              restore the snapshot when they start.\n",
@@ -104,7 +107,7 @@ pub fn stage(matches: &ArgMatches) -> ExitCode {
     }
 }
 
-fn receive(staged: &Path, bump: i64) -> io::Result<()> {
+fn receive(staged: &Path, bump: Option<i64>) -> io::Result<()> {
     rusd_sys::private_directory(staged)?;
     let path = staged.join(SNAPSHOT_FILE);
     let mut file = rusd_sys::private_file().truncate(true).open(&path)?;
@@ -114,12 +117,13 @@ fn receive(staged: &Path, bump: i64) -> io::Result<()> {
     file.sync_all()?;
     rusd(&["snapshot", "check", &path.to_string_lossy()])?;
     check_bump(&path, bump)?;
-    fs::write(staged.join(BUMP_FILE), bump.to_string())
+    fs::write(staged.join(BUMP_FILE), bump.map(|bump| bump.to_string()).unwrap_or_default())
 }
 
 /// Refuses a restore that would reuse revisions. At the next start only the pods with data would
 /// refuse it, and the others would restore. A pod whose member doesn't respond can't tell.
-fn check_bump(snapshot: &Path, bump: i64) -> io::Result<()> {
+fn check_bump(snapshot: &Path, bump: Option<i64>) -> io::Result<()> {
+    let bump = bump.unwrap_or_else(|| BUMP_STEP + clock_bump());
     let start = LocalFiles::status(snapshot).map(|status| status.revision.saturating_add(bump));
     match (start, Admin::in_pod().revision()) {
         (Ok(start), Ok(seen)) if bump > 0 && start <= seen => Err(io::Error::other(format!(
@@ -148,7 +152,11 @@ pub fn restore_staged(data_dir: &Path, flags: &[String]) -> io::Result<()> {
     let age = fs::metadata(staged.join(BUMP_FILE))?.modified()?.elapsed().unwrap_or_default();
     let file = staged.join(SNAPSHOT_FILE).to_string_lossy().into_owned();
     // All pods read one member list, so it may differ from the snapshot's.
-    let mut arguments = vec!["restore", "--other-members", "--bump-revision", &bump, &file];
+    let mut arguments = vec!["restore", "--other-members"];
+    if !bump.is_empty() {
+        arguments.extend(["--bump-revision", &bump]);
+    }
+    arguments.push(&file);
     arguments.extend(flags.iter().map(String::as_str));
     let result = if age > STAGED_TTL {
         Err(io::Error::other("it was staged more than an hour ago"))

@@ -14,6 +14,7 @@ use clap::{Arg, ArgAction, ArgMatches, Command, value_parser};
 use rusd_backup::high_water::HighWater;
 use rusd_backup::members::{MemberChoice, MembersError};
 use rusd_backup::restore::Restore;
+use rusd_backup::restore::{BUMP_STEP, Extras};
 use rusd_config::{Config, Discovery, Flags, ParseError, StoreUrl, urls};
 use rusd_migration::takeover::TakeOver;
 use std::error::Error;
@@ -31,6 +32,12 @@ pub(super) fn bump_arg() -> Arg {
         .value_name("N")
         .value_parser(value_parser!(i64).range(0..))
         .default_value(DEFAULT_REVISION_BUMP)
+}
+
+/// `--bump-revision`, if the operator has given it.
+pub(super) fn given_bump(matches: &ArgMatches) -> Option<i64> {
+    let is_given = matches.value_source("bump-revision") != Some(ValueSource::DefaultValue);
+    matches.get_one("bump-revision").copied().filter(|_| is_given)
 }
 
 pub fn command() -> Command {
@@ -51,9 +58,8 @@ pub fn command() -> Command {
              ETCD_DATA_DIR=/var/lib/etcd/default\n   [ ! -e /etc/default/etcd ] || . \
              /etc/default/etcd\n   . /etc/default/rusd\n   rusd restore backup.db \
              $DAEMON_ARGS)\n\nThe members are those in the backup, so --initial-cluster may be \
-             outdated.\n\nIf the cluster has been restored since the backup was taken, \
-             --bump-revision must be larger than in that restore. A host that still has its data \
-             checks this.\n\nIf only one member is lost, use rusd replace instead: the member \
+             outdated.\n\nWithout --bump-revision, the cluster also adds the clock to its revision when \
+             it starts, so that two restores of one backup never issue the same revision.\n\nIf only one member is lost, use rusd replace instead: the member \
              then receives all data from its peers.\n\nA snapshot file does not include limits. \
              Set them again with rusd limit.\n\nWith the URL of a continuous backup, any time \
              can be restored. The first host prints the --to-point for the others:\n  rusd \
@@ -61,7 +67,7 @@ pub fn command() -> Command {
         )
         .arg(bump_arg().help(
             "Amount to add to the revision, so that clients notice that their caches \
-                     are stale; 0 if there are no such clients",
+                     are stale; 0 if there are no such clients. Without this flag, the clock is added too",
         ))
         .arg(Arg::new("skip-hash-check").long("skip-hash-check").action(ArgAction::SetTrue).help(
             "Accept a database without a SHA-256 checksum, such as one copied from a \
@@ -263,17 +269,19 @@ fn restore(matches: &ArgMatches, config: &Config, flags: &Flags) -> Result<Strin
         lacks_token: config.join_existing && !flags.is_set("initial-cluster-token"),
         local,
     };
+    // A --to-point does not say how its start was chosen. The default gives a round one.
+    let is_usual = word.is_none_or(|word| word.start % BUMP_STEP == 0);
+    let adds_clock = restore.bump.is_some() && given_bump(matches).is_none() && is_usual;
+    let extras = Extras { note: note.as_deref(), adds_clock };
     let (restored, aside) = match &chosen {
-        None => restore.in_place_with_note(&place, &choice, None, note.as_deref())?,
+        None => restore.in_place_with(&place, &choice, None, extras)?,
         Some(chosen) => {
             let data_dir = absolute(&config.data_dir);
             let scratch = data_dir.ancestors().find(|above| above.is_dir());
             let (state, done) = (chosen.recover(scratch.unwrap_or(&data_dir))?, AtomicU64::new(0));
             let imported = |bytes: u64| _ = done.fetch_add(bytes, Relaxed);
-            let import = || {
-                let note = note.as_deref();
-                restore.in_place_with_note(&place, &choice, Some((&state, &imported)), note)
-            };
+            let import =
+                || restore.in_place_with(&place, &choice, Some((&state, &imported)), extras);
             with_progress("Restoring", state.bytes(), &|| done.load(Relaxed), import)?
         }
     };
@@ -291,13 +299,14 @@ fn restore(matches: &ArgMatches, config: &Config, flags: &Flags) -> Result<Strin
     let names: Vec<&str> = cluster.iter().map(|(name, _)| &name[..]).collect();
     let data_dir = absolute(&restore.data_dir);
     let (directory, name) = (data_dir.display(), &restore.name);
-    let unchecked = match restore.bump.filter(|_| restore.replaced == HighWater::default()) {
-        Some(_) => {
+    let unchecked = match restore.bump {
+        Some(_) if adds_clock => "When the cluster starts, it adds the clock to that revision.\n",
+        Some(_) if restore.replaced == HighWater::default() => {
             "This host has no record of the revisions that the cluster has used. If clients \
              have already seen this revision, for example after an earlier restore, restore all \
              members again with a larger --bump-revision.\n"
         }
-        None => "",
+        _ => "",
     };
     let kept = match config.drop_in {
         true => " The next start moves it into member/kept, so never delete `member` to go back.",
@@ -319,7 +328,7 @@ fn restore(matches: &ArgMatches, config: &Config, flags: &Flags) -> Result<Strin
     };
     let (unchecked, limits) = match word {
         // The backup knows the revisions of the clusters that upload to it, and has the limits.
-        Some(_) if url(matches) == Some(flags.text("rusd-backup-to")) => ("", ""),
+        Some(_) if !adds_clock && url(matches) == Some(flags.text("rusd-backup-to")) => ("", ""),
         Some(_) => (unchecked, ""),
         None => (
             unchecked,

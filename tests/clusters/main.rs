@@ -37,6 +37,7 @@ mod rust_client;
 mod site_commands;
 mod standbys;
 mod top;
+mod two_sites;
 mod undo;
 mod undo_accidents;
 mod undo_kubernetes;

@@ -412,6 +412,34 @@ async fn by_default_a_damaged_log_takes_the_printed_command() {
     wait_equal(&cluster, &[0, 1, 2]).await;
 }
 
+/// The standby would apply the write that fails here, so it cannot stay a member.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_damaged_sole_voter_does_not_wait_for_an_absent_standby() {
+    let mut cluster = filled(1, &[]).await;
+    rusd_testkit::operator::newcomer(&mut cluster, &QUICK);
+    let body = format!(r#"{{"peer_urls": ["{}"]}}"#, cluster.members[1].peer_url());
+    let url = cluster.members[0].client_url();
+    assert_eq!(
+        http_request(&url, "POST", "/v3/rusd/sites/add-standby", &body)
+            .await
+            .expect("a response")
+            .0,
+        200
+    );
+    rusd_testkit::operator::start_joining(&mut cluster, 1, &[0]);
+    cluster.wait_ready(1).await;
+    cluster.kill(1);
+    flip(&cluster, 0, 2, 3).await;
+    let mut client = Client::long_timeout(&url);
+    assert_damaged(&client.get(key(2)).await.expect_err("two bits"));
+    wait_for_condition(&cluster, 0, "only_copy").await;
+    let keep = pb::PutRequest { key: key(2).into(), ignore_value: true, ..Default::default() };
+    client.kv.put(keep).await.expect_err("it needs the value");
+    retry("a put", || async { cluster.client(0).put("later", "write").await }).await;
+    cluster.start(1);
+    assert!(cluster.members[1].process().wait().await.success(), "it was removed");
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn the_only_copy_corrects_one_bit_and_serves_around_more() {
     let mut cluster = filled(1, &[]).await;

@@ -16,7 +16,7 @@ fn restore(cluster: &Cluster, member: usize, backup: &Path, more: &[&str]) -> Ru
 }
 
 /// The same, with flags for `restore` itself.
-fn restore_with(
+pub fn restore_with(
     cluster: &Cluster,
     member: usize,
     own: &[&str],
@@ -251,26 +251,55 @@ async fn a_second_restore_reuses_neither_revisions_nor_terms() {
     assert_eq!(restore(&cluster, &[]).code, Some(0));
     must_advance(serve(&mut cluster).await);
 
-    let advised = advice(restore(&cluster, &[]));
-    assert_eq!(advised, "--bump-revision=2000000000");
+    // A host without data knows nothing of that restore, but the clock has moved on. Terms follow
+    // its seconds.
+    tokio::time::sleep(std::time::Duration::from_secs(1)).await;
+    fs::remove_dir_all(&cluster.members[0].data_dir).expect("it was there");
+    assert_eq!(restore(&cluster, &[]).code, Some(0));
+    must_advance(serve(&mut cluster).await);
+    assert_eq!(restore(&cluster, &[]).code, Some(0));
+    must_advance(serve(&mut cluster).await);
+
+    let usual = ["--bump-revision=1000000000"];
+    let advised = advice(restore(&cluster, &usual));
     // A restore that was never started doesn't make the host forget what came before it.
     assert_eq!(restore(&cluster, &[&advised]).code, Some(0));
-    assert_eq!(advice(restore(&cluster, &[])), advised);
+    assert_eq!(advice(restore(&cluster, &usual)), advised);
     must_advance(serve(&mut cluster).await);
 
     // Nor does a damaged store.
     fs::write(member.join("CURRENT"), "damaged").expect("it writes");
-    let advised = advice(restore(&cluster, &[]));
-    assert_eq!(advised, "--bump-revision=3000000000");
-    // A host without data can't check anything, and still skips the terms.
-    fs::remove_dir_all(&cluster.members[0].data_dir).expect("it was there");
-    assert!(restore(&cluster, &[&advised]).stdout.contains("has no record of the revisions"));
+    let higher = advice(restore(&cluster, &usual));
+    assert!(higher > advised, "{higher} after {advised}");
+    assert_eq!(restore(&cluster, &[&higher]).code, Some(0));
     must_advance(serve(&mut cluster).await);
 
     // Without a bump the operator accepts reused revisions. The term still rises.
     assert_eq!(restore(&cluster, &["--bump-revision=0"]).code, Some(0));
     let last = serve(&mut cluster).await;
     assert!(last.revision == 2 && last.raft_term > seen.raft_term, "{seen:?} {last:?}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn no_restored_member_serves_a_revision_of_an_earlier_restore() {
+    let mut cluster = Cluster::running(3, &STEADY).await;
+    let backup = save(&cluster, "backup.db");
+    let mut seen = 0;
+    for _ in 0..2 {
+        for member in 0..3 {
+            cluster.kill(member);
+            fs::remove_dir_all(&cluster.members[member].data_dir).expect("it was there");
+            assert_eq!(restore_with(&cluster, member, &[], &backup, &[]).code, Some(0));
+        }
+        cluster.start_all();
+        for member in 0..3 {
+            let status =
+                retry("a status", || async { cluster.client(member).status().await }).await;
+            let revision = status.header.expect("a header").revision;
+            assert!(revision > seen, "{revision} after {seen}");
+        }
+        seen = retry("a put", || async { cluster.client(0).put("k", "v").await }).await;
+    }
 }
 
 /// Some operators use a timestamp in microseconds as the revision bump.

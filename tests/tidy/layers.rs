@@ -273,7 +273,7 @@ fn a_members_role_is_read_through_its_type() {
     for (path, text) in roots.iter().flat_map(|root| sources(root)) {
         for holder in ["record", "member"] {
             for flag in ["is_learner", "pending_voter", "is_standby"] {
-                // `MemberJson` is etcd's form of a record, and the frontend has a method by that name.
+                // These have etcd's form of a record, and a method by that name.
                 let allowed =
                     ["crates/snapshot/src/contents.rs", "crates/frontend/src/http/health.rs"];
                 let word = format!("{holder}.{flag}");

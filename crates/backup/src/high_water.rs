@@ -14,6 +14,10 @@ use rusd_storage::markers;
 use serde::{Deserialize, Serialize};
 use std::io;
 use std::path::Path;
+use std::time::{Duration, UNIX_EPOCH};
+
+/// Minimum term increase: more elections than can follow any backup worth restoring.
+pub(super) const TERM_JUMP_MIN: u64 = 1_000_000;
 
 /// A revision and a term. Both are 0 if nothing is known.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -31,6 +35,24 @@ pub(super) struct RestoreRecord {
     pub replaced: HighWater,
     /// Where the restored store began.
     pub start: HighWater,
+    /// Whether the cluster adds [`clock_bump`] to that revision before it serves.
+    #[serde(default)]
+    pub adds_clock: bool,
+}
+
+/// What a new incarnation adds to its revision if rusd chooses the bump: the microseconds since
+/// 2025. No cluster issues revisions that fast, so a later incarnation from the same point begins
+/// above all those of an earlier one.
+pub fn clock_bump() -> i64 {
+    /// A wrong clock must not use up the revisions. This is reached in 2310.
+    const BUMP_MAX: u128 = 1 << 53;
+    let epoch = UNIX_EPOCH + Duration::from_secs(1_735_689_600);
+    epoch.elapsed().unwrap_or_default().as_micros().min(BUMP_MAX) as i64
+}
+
+/// The revision at which this member directory was restored, if its cluster must add the clock.
+pub fn start_without_clock(member: &Path) -> Option<i64> {
+    RestoreRecord::load(member).filter(|it| it.adds_clock).map(|it| it.start.revision)
 }
 
 impl RestoreRecord {
@@ -53,8 +75,14 @@ impl HighWater {
             return Default::default();
         };
         let record = RestoreRecord::load(&member).unwrap_or_default();
-        let (stored, members) =
-            Self::of_store(&member).unwrap_or((record.start, LocalMembers::default()));
+        // An unreadable store may have held any number of elections since its restore.
+        let term = if record.start.term == 0 {
+            0
+        } else {
+            record.start.term.saturating_add(TERM_JUMP_MIN)
+        };
+        let unreadable = (Self { term, ..record.start }, LocalMembers::default());
+        let (stored, members) = Self::of_store(&member).unwrap_or(unreadable);
         (record.replaced.max(stored), members)
     }
 

@@ -11,7 +11,7 @@
 //! it may be a mount point.
 
 use super::members::MemberChoice;
-use super::restore::{Restore, RestoreError, Restored};
+use super::restore::{Extras, Restore, RestoreError, Restored};
 use super::source::{RecoveredSource, Source};
 use rusd_identity as identity;
 use rusd_migration::takeover::TakeOver;
@@ -54,6 +54,20 @@ impl Restore {
         recovered: Option<RecoveredSource<'_>>,
         note: Option<&str>,
     ) -> Result<(Restored, Option<PathBuf>), RestoreError> {
+        self.in_place_with(takeover, choice, recovered, Extras { note, adds_clock: false })
+    }
+
+    /// Like [`Self::in_place`], with all options.
+    ///
+    /// # Errors
+    /// The same.
+    pub fn in_place_with(
+        &self,
+        takeover: &TakeOver,
+        choice: &MemberChoice,
+        recovered: Option<RecoveredSource<'_>>,
+        extras: Extras<'_>,
+    ) -> Result<(Restored, Option<PathBuf>), RestoreError> {
         let (member, new) = (self.data_dir.join("member"), self.data_dir.join("member.new"));
         if takeover.holds_etcd() {
             return Err(RestoreError::Etcd(member));
@@ -77,7 +91,7 @@ impl Restore {
                     (if existed { &new } else { &self.data_dir }, owner),
                     choice,
                     recovered,
-                    note,
+                    extras,
                 );
                 // If the old data was already moved, the backup is all that a start would find:
                 // keep it.
@@ -103,7 +117,7 @@ impl Restore {
         created: (&Path, (u32, u32)),
         choice: &MemberChoice,
         recovered: Option<RecoveredSource<'_>>,
-        note: Option<&str>,
+        extras: Extras<'_>,
     ) -> Result<(Restored, Option<PathBuf>), RestoreError> {
         // Held to the end, so that no member starts on the data being replaced.
         let lock_existing = || if member.is_dir() { lock(member).map(Some) } else { Ok(None) };
@@ -120,7 +134,7 @@ impl Restore {
         )?;
         // Discard the leftovers of an interrupted restore.
         discard(new)?;
-        let restored = self.fill(new, &source, &stored, note)?;
+        let restored = self.fill(new, &source, &stored, extras)?;
         chown_recursive(created.0, created.1)?;
         // A member without data may have started meanwhile and created its directory.
         let _newcomer = if locked.is_none() { lock_existing()? } else { None };

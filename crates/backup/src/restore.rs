@@ -8,10 +8,10 @@
 //!
 //! The hosts don't communicate, so the revision depends only on the file and the flags. A host that
 //! knows the revision was already used can only fail. Terms may differ between members, so each
-//! host raises its own.
+//! host raises its own. With `adds_clock`, the cluster raises the revision further when it starts.
 
 use super::file_type::{InvalidBackup, check_file_type};
-use super::high_water::{HighWater, RestoreRecord};
+use super::high_water::{HighWater, RestoreRecord, TERM_JUMP_MIN, clock_bump};
 use super::inspect::{self, InspectError};
 use super::members::MembersError;
 use super::source::{RecoveredSource, Source};
@@ -31,14 +31,14 @@ use std::sync::Arc;
 
 /// The suggested bump is a multiple of this, which is also the default of `rusd restore`.
 pub const BUMP_STEP: i64 = 1_000_000_000;
-/// Minimum term increase: more elections than can follow any backup worth restoring.
-const TERM_JUMP_MIN: u64 = 1_000_000;
 /// The term rises by one more per this many bumped revisions. So a restore that skips the revisions
 /// of an earlier one also skips its terms, even on a host without data.
 const REVISIONS_PER_TERM: u64 = 1000;
 /// Maximum that a revision bump adds to the term. A new member rejects a term above 2^32, and the
 /// increases of successive restores add up.
 const TERM_JUMP_MAX: u64 = 1 << 24;
+/// The same for the term that follows the clock. This is reached in 2093.
+const CLOCK_TERM_MAX: u64 = 1 << 31;
 
 /// Restore options, from the flags.
 #[derive(Clone, Debug)]
@@ -61,6 +61,15 @@ pub struct Restore {
     pub bump: Option<i64>,
     /// The high-water mark of the data that the backup replaces.
     pub replaced: HighWater,
+}
+
+/// The options of a restore that etcdutl lacks.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Extras<'a> {
+    /// The text of `member/snap/db`, with `--rusd-drop-in`.
+    pub note: Option<&'a str>,
+    /// The operator has named no bump, so the restored cluster also adds [`clock_bump`].
+    pub adds_clock: bool,
 }
 
 /// Why a restore failed.
@@ -167,7 +176,12 @@ impl Restore {
         let stored = StoredIdentity::of_new_cluster(&self.name, &self.cluster, &self.token)
             .ok_or_else(|| BootstrapError::NoLocalName(self.name.clone()))?;
         let source = self.read(None)?;
-        let restored = self.fill(&self.data_dir.join("member"), &source, &stored, note);
+        let restored = self.fill(
+            &self.data_dir.join("member"),
+            &source,
+            &stored,
+            Extras { note, adds_clock: false },
+        );
         if restored.is_err() {
             clear(&self.data_dir, existed);
         }
@@ -225,7 +239,7 @@ impl Restore {
         member: &Path,
         source: &Source<'_>,
         stored: &StoredIdentity,
-        note: Option<&str>,
+        Extras { note, adds_clock }: Extras<'_>,
     ) -> Result<Restored, RestoreError> {
         let contents = source.contents()?;
         // The new cluster starts as if its log had one entry per member.
@@ -233,7 +247,8 @@ impl Restore {
         let at = import::position(applied);
         let mut image = with_members(contents.image, &stored.founders, at);
         // Each member has voted for itself, so none receives a vote that it doesn't know of.
-        let vote = (self.term(contents.term), stored.member_id);
+        let clock = if adds_clock { clock_bump() } else { 0 };
+        let vote = (self.term(contents.term, clock), stored.member_id);
         let mut import = Import::begin(member, import::options())?;
         source.add_records(&mut import)?;
         image.origin =
@@ -242,12 +257,12 @@ impl Restore {
             // The bump counts from the newest record, as in etcdutl, regardless of later
             // compactions.
             let bumped = import.revision() + by;
-            if bumped <= self.replaced.revision {
+            if bumped + clock <= self.replaced.revision {
                 let (seen, advised) = (
                     self.replaced.revision,
                     advised_bump(import.revision(), self.replaced.revision),
                 );
-                return Err(RestoreError::ReusedRevisions { start: bumped, seen, advised });
+                return Err(RestoreError::ReusedRevisions { start: bumped + clock, seen, advised });
             }
             import.record(&import::placeholder_record(bumped))?;
             if bumped >= image.compact_revision {
@@ -270,6 +285,7 @@ impl Restore {
         let record = RestoreRecord {
             replaced: self.replaced,
             start: HighWater { revision: restored.revision, term: vote.0 },
+            adds_clock,
         };
         record.save(member).map_err(|error| RestoreError::Io {
             action: "write to",
@@ -284,10 +300,12 @@ impl Restore {
 
     /// Returns the starting term for a backup of term `saved`. The cluster id usually stays the
     /// same, so it must exceed all terms that clients have seen.
-    fn term(&self, saved: u64) -> u64 {
+    fn term(&self, saved: u64, clock: i64) -> u64 {
         let jump = TERM_JUMP_MIN
             + (self.bump.map_or(0, i64::unsigned_abs) / REVISIONS_PER_TERM).min(TERM_JUMP_MAX);
-        (saved + jump).max(self.replaced.term)
+        // No cluster holds an election every second for long.
+        let seconds = (clock.unsigned_abs() / 1_000_000).min(CLOCK_TERM_MAX);
+        (saved + jump).max(self.replaced.term).max(seconds)
     }
 }
 

@@ -10,6 +10,7 @@ pub mod background;
 pub mod consensus;
 pub mod continuous;
 pub mod error;
+pub mod incarnation;
 mod kv_hash;
 pub mod leader_change;
 pub mod leases;

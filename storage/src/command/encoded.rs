@@ -60,6 +60,14 @@ pub enum EntryPayloadKind {
 pub struct EncodedProposal(Bytes);
 
 impl EncodedProposal {
+    /// The entry by which a sole voter removes all other members. It is refused from any peer.
+    pub fn keep_only(id: u64) -> Self {
+        let change =
+            super::ChangeMember { change: Some(super::change_member::Change::KeepOnly(id)) };
+        let command = Some(proposal::Command::ChangeMember(change));
+        Self(Proposal { command, ..Proposal::default() }.encode_to_vec().into())
+    }
+
     /// Validates and encodes a local proposal. It is built from typed parts, so few checks remain.
     ///
     /// # Errors

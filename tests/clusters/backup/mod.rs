@@ -15,7 +15,7 @@ mod health;
 mod integrity;
 mod local;
 mod restore;
-mod store;
+pub mod store;
 mod timelines;
 
 use rusd::pb::etcdserverpb::CompactionRequest;

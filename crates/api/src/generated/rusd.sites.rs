@@ -157,6 +157,10 @@ pub struct BeginRequest {
     /// It is added to the revision.
     #[prost(int64, tag = "2")]
     pub bump_revision: i64,
+    /// Whether the member also adds its clock, so that two promotions from one point never issue the
+    /// same revision. Release 0.5.0 ignores this.
+    #[prost(bool, tag = "3")]
+    pub adds_clock: bool,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct BeginResponse {

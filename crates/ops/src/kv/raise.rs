@@ -29,9 +29,8 @@ use rusd_ctl::exit::{Exit, FAILED};
 use rusd_ctl::print::stderr_line;
 
 /// The margin above the old cluster's revision, if it is unknown how far that has gone or will go.
-/// A restore of that cluster adds a billion, so this leaves room for several.
 pub const WIDE_MARGIN: i64 = 10_000_000_000;
-/// What `rusd restore` adds to the revision by default.
+/// The least that `rusd restore` adds to the revision by default.
 const RESTORE_BUMP: i64 = 1_000_000_000;
 /// The margin where each revision takes a write.
 const WRITTEN_MARGIN: i64 = 10_000;

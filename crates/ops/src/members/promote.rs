@@ -38,7 +38,12 @@ pub(super) static PROMOTE: Command = Command {
     examples: "rusd promote --endpoints=https://10.0.0.4:2379",
     flags: &[
         Flag::new("without", FlagKind::List, "", "Names of standbys that are lost too"),
-        Flag::new("bump-revision", FlagKind::Int, "1000000000", "What is added to the revision"),
+        Flag::new(
+            "bump-revision",
+            FlagKind::Int,
+            "1000000000",
+            "What is added to the revision. Without this flag, the clock is added too",
+        ),
         YES,
         Flag::bool("dry-run", "Only print what each standby has"),
     ],
@@ -295,7 +300,7 @@ fn show(preflight: &Preflight<'_>, hosts: &[Host<'_>], bump: i64) {
 }
 
 /// Has all standbys leave their voters, or, if they have, begins the new cluster.
-async fn step(hosts: &[Host<'_>], ids: &[u64], bump_revision: i64) -> Result<(), RpcError> {
+async fn step(hosts: &[Host<'_>], ids: &[u64], request: &Request) -> Result<(), RpcError> {
     // The first standby decides between two commands, because each asks it before the others.
     let chosen = hosts[0].state.ballot.as_ref().filter(|ballot| {
         let has_passed = |host: &Host<'_>| {
@@ -312,7 +317,8 @@ async fn step(hosts: &[Host<'_>], ids: &[u64], bump_revision: i64) -> Result<(),
         return Ok(());
     }
     let ballots = hosts.iter().filter_map(|host| host.state.ballot.clone()).collect();
-    let request = BeginRequest { ballots, bump_revision };
+    let request =
+        BeginRequest { ballots, bump_revision: request.bump, adds_clock: request.adds_clock };
     for host in hosts {
         let begun = host.client.call(
             method::BEGIN_CLUSTER,
@@ -336,6 +342,7 @@ async fn step(hosts: &[Host<'_>], ids: &[u64], bump_revision: i64) -> Result<(),
 struct Request {
     without: Vec<String>,
     bump: i64,
+    adds_clock: bool,
     is_dry_run: bool,
     is_confirmed: bool,
 }
@@ -387,7 +394,7 @@ async fn promote(
                 began = Instant::now();
                 continue;
             }
-            Ok(false) => step(&hosts, &ids, request.bump).await,
+            Ok(false) => step(&hosts, &ids, request).await,
             Err(error) => Err(error),
         };
         match result {
@@ -458,6 +465,7 @@ pub(super) async fn run(mut call: Invocation) -> Outcome {
     let request = Request {
         without: call.flags.list("without").iter().map(|name| name.trim().into()).collect(),
         bump: call.flags.int("bump-revision"),
+        adds_clock: !call.flags.is_set("bump-revision"),
         is_dry_run: call.flags.bool("dry-run"),
         is_confirmed: call.flags.bool("yes"),
     };

@@ -112,6 +112,7 @@ async fn track(server: &Server, config: &ContinuousConfig) {
     let mut worked = (0, Instant::now());
     loop {
         tokio::time::sleep(TICK).await;
+        status.forget_former_incarnation(server);
         let progress = status.progress();
         if !progress.is_failing || progress.index != worked.0 {
             worked = (progress.index, Instant::now());

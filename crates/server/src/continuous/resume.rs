@@ -55,6 +55,7 @@ async fn find(
     }
     let identity = [server.identity.cluster_id, server.state.origin().number()];
     let lineage = crc32c::crc32c(identity.map(u64::to_be_bytes).as_flattened());
+    server.continuous.forget_former_incarnation(server);
     let heard = server.continuous.progress();
     let applied = server.state.with_feed(|feed| feed.head().position.index);
     let session = Session::open(config, server).await?;

@@ -32,6 +32,8 @@ const BLOCKED_FAILURES: u32 = 4;
 #[derive(Debug, Default)]
 pub struct ContinuousBackup {
     pub(super) progress: Mutex<BackupProgress>,
+    /// The incarnation to which the progress belongs.
+    incarnation: Mutex<Option<u64>>,
     pub(super) times: Mutex<Times>,
     /// On the leader: whether the newest base is verified; `None` until the tip has a base.
     pub(super) is_base_verified: Mutex<Option<bool>>,
@@ -54,6 +56,19 @@ impl ContinuousBackup {
     /// The leader's progress, as far as it is known here.
     pub fn progress(&self) -> BackupProgress {
         *self.progress.lock()
+    }
+
+    /// Forgets what the leader of a former incarnation has reported. It may have uploaded entries
+    /// that never arrived here, and its timeline must not be continued.
+    pub(super) fn forget_former_incarnation(&self, server: &crate::Server) {
+        let mut known = self.incarnation.lock();
+        let now = server.state.incarnation();
+        // A new cluster only learns its id with the first member that is published.
+        let is_promoted = || now == server.roster.departure().incarnation;
+        if known.replace(now).is_some_and(|before| before != now && (before != 0 || is_promoted()))
+        {
+            *self.progress.lock() = BackupProgress::default();
+        }
     }
 
     /// Whether the newest changes can't be restored until a new base is uploaded.

@@ -92,7 +92,12 @@ pub async fn run(
                 held_revision: server.state.store().oldest(),
                 ..result
             };
+            server.continuous.forget_former_incarnation(server);
+            let incarnation = server.state.incarnation();
             let progress = poll(server, report).await;
+            if incarnation != server.state.incarnation() {
+                continue;
+            }
             polled.send_replace(progress);
             // A lag of less than the usual interval does not make entries late.
             if progress != BackupProgress::default() && Instant::now() >= compare_at {

@@ -201,7 +201,7 @@ impl Members {
 
     /// How old the connections must be for an addition. A learner changes no quorum, and a new
     /// voter raises it only once it has caught up. But beside a voter that has never started, it
-    /// raises the quorum at once. etcd's tests also expect the wait in a newly bootstrapped cluster.
+    /// raises the quorum at once. etcd's tests also expect the wait in a new cluster.
     fn age_for_addition(&self, learner: bool) -> Duration {
         let is_initial = self.state.membership_position().is_none_or(|at| at.index == 0);
         let have_started = self.state.all_members(|it| !is_voter(it) || it.data_dir_id != 0);

@@ -12,9 +12,7 @@ use rusd_config::RepairMode;
 use rusd_network::{Client, PeerLinks, TrafficClass, pb, tick};
 use rusd_storage::LogPosition;
 use rusd_storage::apply::{Pause, quoted};
-use rusd_storage::command::change_member::Change;
-use rusd_storage::command::proposal::Command;
-use rusd_storage::command::{ChangeMember, DeltaTxn, EncodedProposal, EntryPayloadKind, Proposal};
+use rusd_storage::command::{DeltaTxn, EncodedProposal};
 use rusd_storage::raft::Substitute;
 
 impl Driver<'_> {
@@ -109,12 +107,7 @@ impl Driver<'_> {
             return false;
         }
         next.peer_urls.retain(|id, _| *id == me);
-        let change = ChangeMember { change: Some(Change::KeepOnly(me)) };
-        let proposal =
-            Proposal { command: Some(Command::ChangeMember(change)), ..Proposal::default() };
-        let Ok(encoded) = EncodedProposal::of(&proposal, EntryPayloadKind::Members) else {
-            return false;
-        };
+        let encoded = EncodedProposal::keep_only(me);
         let (base, term) = (next.at, self.consensus.term());
         // That call returns only once the entry is applied, which is the caller's job.
         let appended = async {

@@ -25,7 +25,7 @@ use tonic::Status;
 /// The lost site may have held elections that no standby has seen. Clients such as Patroni take a
 /// lower term for a stale member.
 const TERM_JUMP: u64 = 1000;
-/// This leaves room for millions of promotions.
+/// With the clock, this leaves room for thousands of promotions.
 const BUMP_MAX: i64 = 1 << 40;
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
@@ -223,7 +223,7 @@ async fn close_log(server: &Server, departure: &mut Departure) -> Result<(), Sta
 /// # Errors
 /// The rules forbid it, or a ballot is missing.
 pub async fn begin(server: &Server, request: BeginRequest) -> Result<Begun, Status> {
-    let BeginRequest { ballots, bump_revision } = request;
+    let BeginRequest { ballots, bump_revision, adds_clock } = request;
     if !(1..=BUMP_MAX).contains(&bump_revision) {
         return Err(Status::invalid_argument(format!("the bump must be from 1 to {BUMP_MAX}")));
     }
@@ -254,7 +254,8 @@ pub async fn begin(server: &Server, request: BeginRequest) -> Result<Begun, Stat
     let last = Some(log_end(server).await?);
     append(server, term, last, Vec::new()).await?;
     let revision = server.state.store().revision();
-    append(server, term, last, first_entries(server, &own, revision + bump_revision)?).await?;
+    let skip = crate::incarnation::skip_to(revision + bump_revision, adds_clock);
+    append(server, term, last, first_entries(server, &own, skip)?).await?;
     tracing::warn!(
         last_revision = revision,
         "promoted this standby to a new cluster; the former voters are permanently removed"
@@ -262,9 +263,13 @@ pub async fn begin(server: &Server, request: BeginRequest) -> Result<Begun, Stat
     Ok(Begun::Here { last_revision: revision })
 }
 
-/// As a restore does, these entries end the alarms, skip to `revision`, and compact there. The
+/// As a restore does, these entries end the alarms, and `skip` the old revisions. The
 /// membership comes last. So after a crash it is a voter with all of them, or repeats the step.
-fn first_entries(server: &Server, own: &Ballot, revision: i64) -> Result<Vec<Payload>, Status> {
+fn first_entries(
+    server: &Server,
+    own: &Ballot,
+    skip: [Command; 2],
+) -> Result<Vec<Payload>, Status> {
     let kept = server.state.members().into_iter().filter(|it| own.ids.contains(&it.id));
     let nodes = BTreeMap::from_iter(kept.map(|it| (it.id, Node { peer_urls: it.peer_urls })));
     let site = command::KeepSite { voter: own.member_id, ids: nodes.keys().copied().collect() };
@@ -282,13 +287,9 @@ fn first_entries(server: &Server, own: &Ballot, revision: i64) -> Result<Vec<Pay
     let disarmed = server.state.alarms().into_iter().map(|it| {
         Command::Alarm(command::Alarm { action, member_id: it.member_id, r#type: it.r#type })
     });
-    let bumped = [
-        Command::RaiseRevision(command::RaiseRevision { revision }),
-        Command::Compact(command::Compact { revision }),
-    ];
     let change = command::ChangeMember { change: Some(Change::KeepSite(site)) };
     let last = entry(own.incarnation, Command::ChangeMember(change), Some(membership));
-    Ok(disarmed.chain(bumped).map(|command| entry(0, command, None)).chain([last]).collect())
+    Ok(disarmed.chain(skip).map(|command| entry(0, command, None)).chain([last]).collect())
 }
 
 fn term(server: &Server) -> u64 {

@@ -1,0 +1,79 @@
+//! The beginning of an incarnation that continues the data of an older one.
+//!
+//! | | restore | forced start | promotion |
+//! |---|---|---|---|
+//! | others are kept out by | the origin | an entry with a new id | the same entry |
+//! | the backup's fingerprints | do not exist | are dropped by that entry | the same |
+//! | the revision rises by | `skip_to` | nothing, as in etcd | `skip_to` |
+//!
+//! What a process has heard from the old leader is valid only in that leader's incarnation
+//! (`continuous/status.rs`).
+//!
+//! Two incarnations may begin from one point without knowing of each other, for example on hosts
+//! that have lost their data. A constant bump would give both the same revisions. So unless an
+//! operator names the bump, it includes the clock, which runs faster than any cluster writes.
+
+use crate::requests::principal::Principal;
+use crate::{Error, Server};
+use rusd_backup::high_water::{clock_bump, start_without_clock};
+use rusd_storage::Rejection;
+use rusd_storage::command::proposal::Command;
+use rusd_storage::command::{Compact, RaiseRevision};
+use std::time::{Duration, Instant};
+
+const RETRY_DELAY: Duration = Duration::from_millis(10);
+
+/// The commands after which every revision of the old incarnation is compacted. The new one begins
+/// at `bumped`, or later with `adds_clock`.
+pub(crate) fn skip_to(bumped: i64, adds_clock: bool) -> [Command; 2] {
+    let revision = bumped.saturating_add(if adds_clock { clock_bump() } else { 0 });
+    [Command::RaiseRevision(RaiseRevision { revision }), Command::Compact(Compact { revision })]
+}
+
+/// The revision at which this member was restored, while its cluster has yet to add the clock. It
+/// must serve no client until then.
+pub fn unfinished_restore(server: &Server) -> Option<i64> {
+    let directory = server.engine.directory();
+    let start = start_without_clock(&directory)?;
+    (server.state.store().compact_revision() <= start
+        && !rusd_identity::bootstrap::has_joined(&directory))
+    .then_some(start)
+}
+
+/// Adds the clock to the revision of a restored cluster. Its hosts could not agree on a time, so
+/// that happens in the log. The member must have caught up.
+pub async fn finish_restore(server: &Server) {
+    // If the others did it too, the first clients would meet a second compaction.
+    let leaders_turn = Instant::now() + server.consensus.timeouts().stall;
+    let Some(start) = unfinished_restore(server) else { return };
+    while server.state.store().compact_revision() <= start {
+        if server.consensus.is_leader() || Instant::now() >= leaders_turn {
+            match propose(server, skip_to(start, true)).await {
+                Ok(()) => break,
+                Err(error @ (Error::NotCapable | Error::Rejected(_) | Error::Stopped)) => {
+                    return tracing::warn!(
+                        %error,
+                        start,
+                        "failed to raise the revision: an earlier restore of this backup may have \
+                         used the same ones"
+                    );
+                }
+                Err(error) => tracing::debug!(%error, "failed to raise the revision; retrying"),
+            }
+        }
+        tokio::time::sleep(RETRY_DELAY).await;
+    }
+    let revision = server.state.store().compact_revision();
+    tracing::info!(revision, "the restored cluster has skipped to its first revision");
+}
+
+async fn propose(server: &Server, commands: [Command; 2]) -> Result<(), Error> {
+    for command in commands {
+        match server.propose.submit_idempotent(command, &Principal::member_for_keys()).await {
+            // Another member has gone further.
+            Ok(_) | Err(Error::Rejected(Rejection::Compacted)) => {}
+            Err(error) => return Err(error),
+        }
+    }
+    Ok(())
+}
