@@ -4,6 +4,11 @@
 
 use crate::Server;
 
+/// Whether this member is a standby only by a peer's word.
+pub(super) fn is_known(server: &Server) -> bool {
+    server.consensus.is_standby() && !server.state.is_standby(server.identity.member_id)
+}
+
 /// Whether a peer lists this member as a standby in a membership after the one at `index`.
 pub(super) fn is_after(server: &Server, index: u64) -> bool {
     *server.members.presence().listed_as_standby_at().borrow() > index

@@ -45,6 +45,8 @@ pub fn describe(server: &Server) -> DescribeResponse {
             client_urls: record.client_urls,
         }
     };
+    let mut voters = server.consensus.voters();
+    voters.retain(|id| *id != server.identity.member_id || !missed_switch::is_known(server));
     DescribeResponse {
         cluster_id: server.identity.cluster_id,
         member_id: server.identity.member_id,
@@ -58,7 +60,7 @@ pub fn describe(server: &Server) -> DescribeResponse {
         ballot: ballot(server),
         is_waiting: is_waiting(server),
         log_end: Some(stored_log_end(server)),
-        voters: server.consensus.voters(),
+        voters,
         last_switch: switch::last(server),
     }
 }
@@ -121,7 +123,7 @@ async fn check(server: &Server, ids: &[u64]) -> Result<(), Status> {
         // If its log gives it a vote, the peer must know more than that log.
         has_missed_switch: match votes {
             true => missed_switch::is_after(server, at.index),
-            false => server.consensus.is_standby() && !server.state.is_standby(me),
+            false => missed_switch::is_known(server),
         },
         promoted_with: &promoted_with.unwrap_or_default(),
         is_verified: server.repair.condition().is_serving(),
