@@ -17,17 +17,21 @@ groups:
           summary: etcd cluster members are down.
           description: '{{ $value }} members of {{ $labels.job }} have been down for 20 minutes.'
       - alert: etcdInsufficientMembers
+        # Learners and standbys do not count. A member that is down has the role that it last reported. A leader proves a
+        # quorum, although the targets may still include the members of a lost site.
         expr: |
-          sum without (instance) (up{job=~".*etcd.*"} == bool 1)
-            < (count without (instance) (up{job=~".*etcd.*"}) + 1) / 2
+          sum without (instance, pod) (up{job=~".*etcd.*"} unless last_over_time(etcd_server_is_learner{job=~".*etcd.*"}[1d]) == 1)
+            < (count without (instance, pod) (up{job=~".*etcd.*"} unless last_over_time(etcd_server_is_learner{job=~".*etcd.*"}[1d]) == 1) + 1) / 2
+          unless max without (instance, pod) (etcd_server_is_leader{job=~".*etcd.*"}) == 1
         for: 3m
         labels:
           severity: critical
         annotations:
           summary: etcd cluster has lost quorum.
-          description: 'Only {{ $value }} members of {{ $labels.job }} are up. Writes fail.'
+          description: 'Only {{ $value }} voters of {{ $labels.job }} are up. Writes fail.'
       - alert: etcdNoLeader
-        expr: etcd_server_has_leader{job=~".*etcd.*"} == 0
+        # A standby that is cut off affects no write, and has rusdStandbyLags.
+        expr: etcd_server_has_leader{job=~".*etcd.*"} == 0 unless rusd_standby_lag_seconds
         for: 1m
         labels:
           severity: critical
@@ -43,8 +47,12 @@ groups:
           summary: etcd cluster has frequent leader changes.
           description: '{{ $labels.job }} had {{ $value }} leader changes in 15 minutes.'
       - alert: etcdHighNumberOfFailedGRPCRequests
+        # A client sends to another member what a standby refuses, so that is no failure.
         expr: |
-          100 * sum without (grpc_type, grpc_code) (rate(grpc_server_handled_total{job=~".*etcd.*", grpc_code=~"Unknown|FailedPrecondition|ResourceExhausted|Internal|Unavailable|DataLoss|DeadlineExceeded"}[5m]))
+          100 * sum without (grpc_type, grpc_code) (
+              rate(grpc_server_handled_total{job=~".*etcd.*", grpc_code=~"Unknown|FailedPrecondition|ResourceExhausted|Internal|Unavailable|DataLoss|DeadlineExceeded"}[5m])
+              unless (grpc_server_handled_total{grpc_code="FailedPrecondition"} and on (job, instance) last_over_time(rusd_standby_lag_seconds[5m]))
+            )
             / sum without (grpc_type, grpc_code) (rate(grpc_server_handled_total{job=~".*etcd.*"}[5m]))
             > 1
         for: 10m
@@ -55,7 +63,10 @@ groups:
           description: '{{ $value }} % of {{ $labels.grpc_method }} requests to {{ $labels.instance }} of {{ $labels.job }} fail.'
       - alert: etcdHighNumberOfFailedGRPCRequests
         expr: |
-          100 * sum without (grpc_type, grpc_code) (rate(grpc_server_handled_total{job=~".*etcd.*", grpc_code=~"Unknown|FailedPrecondition|ResourceExhausted|Internal|Unavailable|DataLoss|DeadlineExceeded"}[5m]))
+          100 * sum without (grpc_type, grpc_code) (
+              rate(grpc_server_handled_total{job=~".*etcd.*", grpc_code=~"Unknown|FailedPrecondition|ResourceExhausted|Internal|Unavailable|DataLoss|DeadlineExceeded"}[5m])
+              unless (grpc_server_handled_total{grpc_code="FailedPrecondition"} and on (job, instance) last_over_time(rusd_standby_lag_seconds[5m]))
+            )
             / sum without (grpc_type, grpc_code) (rate(grpc_server_handled_total{job=~".*etcd.*"}[5m]))
             > 5
         for: 5m
@@ -74,7 +85,11 @@ groups:
           summary: etcd gRPC request latency is high.
           description: 'p99 latency of {{ $labels.grpc_method }} requests to {{ $labels.instance }} of {{ $labels.job }} is {{ $value }} s.'
       - alert: etcdMemberCommunicationSlow
-        expr: histogram_quantile(0.99, rate(etcd_network_peer_round_trip_time_seconds_bucket{job=~".*etcd.*"}[5m])) > 0.15
+        # A standby may be far away, so the links from and to one do not count.
+        expr: |
+          histogram_quantile(0.99, rate(etcd_network_peer_round_trip_time_seconds_bucket{job=~".*etcd.*"}[5m])) > 0.15
+            unless on (job, instance) rusd_standby_lag_seconds
+            unless on (job, To) label_replace(etcd_server_id and on (job, instance) rusd_standby_lag_seconds, "To", "$1", "server_id", "(.*)")
         for: 10m
         labels:
           severity: warning
@@ -375,7 +390,7 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: etcd standby is behind its source.
+          summary: etcd mirror is behind its source.
           description: 'The target of the copier {{ $labels.instance }} may lack the writes of the last {{ $value | humanizeDuration }}.'
       - alert: rusdCopyDown
         expr: up{job=~".*rusd-copy.*"} == 0
@@ -383,5 +398,5 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: etcd standby has no copier.
+          summary: etcd mirror has no copier.
           description: 'The copier {{ $labels.instance }} is down, so its target gets no changes. Its log has the cause.'

@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Tests docs/alerts.yml with promtool on metrics scraped from real members: three under load (no
 # alert), with one and two of them killed, and one whose database or disk is nearly full. The alerts
-# of continuous backup and of a copier are also tested on made-up series.
+# of continuous backup, a copier and a second site are also tested on made-up series.
 # Prints "N passed, N failed" last.
 #
 # alerts-test.sh [--server rusd|etcd] [--keep]
@@ -140,6 +140,30 @@ copier_fires() { # copier_fires UP LAG ALERTS...: after half an hour with these 
     printf "      - {series: '%s{job=\"rusd-copy\",instance=\"c1\"}', values: '%s'}\n" up "$1" rusd_copy_lag_seconds "$2" |
         fires_on "$dir/made-up.yml" 30 "${@:3}"
 }
+site_fires() { # site_fires 'STATE...' 'SERIES=VALUES ...' ALERTS...: after 19 minutes, when etcdMembersDown is not due yet
+    local number=0 state each
+    one() { printf "      - {series: '%s', values: '%s'}\n" "${1/\{/\{job=\"etcd\",}" "$2"; }
+    {
+        for state in $1; do # leader, voter or standby, with the suffix -lost or -alone
+            local of="{instance=\"m$((++number))\"}" end=x30 is_standby=0 is_leader=0 has_leader=1
+            [[ $state != standby* ]] || is_standby=1
+            [[ $state != leader ]] || is_leader=1
+            [[ $state != *-alone ]] || has_leader=0
+            if [[ $state == *-lost ]]; then end="x4 stale"; one "up$of" "1x4 0x30"; else one "up$of" 1x30; fi
+            one "etcd_server_is_learner$of" "$is_standby$end"
+            one "etcd_server_is_leader$of" "$is_leader$end"
+            one "etcd_server_has_leader$of" "$has_leader$end"
+            one "etcd_server_id${of%?},server_id=\"$number\"}" "1$end"
+            [ $is_standby = 0 ] || one "rusd_standby_lag_seconds$of" "0$end"
+        done
+        for each in $2; do one "${each%=*}" "${each##*=}"; done
+    } | fires_on "$dir/made-up.yml" 19 "${@:3}"
+}
+failing() { echo "grpc_server_handled_total{instance=\"m$1\",grpc_code=\"$2\"}=0+60x30"; } # failing MEMBER CODE
+slow() { # slow FROM TO
+    local bucket="etcd_network_peer_round_trip_time_seconds_bucket{instance=\"m$1\",To=\"$2\",le="
+    echo "$bucket\"0.2\"}=0x30 $bucket\"0.4\"}=0+60x30 $bucket\"+Inf\"}=0+60x30"
+}
 # etcd's metric names predate these naming rules.
 ours_are_well_named() { ! curl -fsS "$(url 1)/metrics" | "$promtool" check metrics 2>&1 | grep -E '^rusd_|^error|^panic'; }
 
@@ -241,20 +265,34 @@ if [ "$server" = rusd ]; then
     check "a gap before the first scrape" backup_fires "gaps_total=_x100,1x20" rusdBackupGap
     check "an old gap is no longer told" backup_fires "gaps_total=0x10,1x109"
 
-    echo "=== a standby"
+    echo "=== a mirror"
     start 8 8 8 --data-dir="$dir/m8.source"
-    start 9 9 9 --data-dir="$dir/m9.standby"
+    start 9 9 9 --data-dir="$dir/m9.mirror"
     launch 10 "$dir/copier.log" "$bin" copy --from="$(url 8)" --to="$(url 9)" --follow --listen-metrics="$(url 10 | cut -d/ -f3)"
     check "it follows" eventually 30 eval '[ "$(metric 10 rusd_copy_source_revision)" = 1 ]'
     check "its page of metrics is well formed" eval 'curl -fsS "$(url 10)/metrics" | "$promtool" check metrics'
     slay 8
     check "without its source the lag grows" eventually 30 eval '[ "$(metric 10 rusd_copy_lag_seconds)" -ge 3 ]'
     slay 10; slay 9
-    check "a current standby has no alert" copier_fires 1x30 0.2x30
+    check "a current mirror has no alert" copier_fires 1x30 0.2x30
     check "nor has a short outage" copier_fires "1x27 0x2" "0.2x27 stale"
     check "it falls behind" copier_fires 1x30 "0.2x20 60+60x9" rusdCopyLags
     check "its copier has exited" copier_fires "1x20 0x9" "0.2x20 stale" rusdCopyDown
-    check "a standby member falls behind" fires_on "$dir/made-up.yml" 30 rusdStandbyLags \
+
+    echo "=== a second site"
+    first="leader voter voter" second="standby standby standby" gone="voter-lost voter-lost voter-lost"
+    check "the loss of the standbys stops no write" site_fires "$first ${second//standby/standby-lost}" ""
+    check "nor does a broken link to them" site_fires "$first ${second//standby/standby-alone}" ""
+    check "they do not hide the loss of two voters" site_fires "voter-alone voter-lost voter-lost ${second//standby/standby-alone}" "" \
+        etcdInsufficientMembers etcdNoLeader
+    check "or of all" site_fires "$gone ${second//standby/standby-alone}" "" etcdInsufficientMembers
+    check "a promotion ends that alert" site_fires "$gone $first" ""
+    check "a standby's refusals are no failures" site_fires "$first $second" "$(failing 4 FailedPrecondition)"
+    check "its other errors are" site_fires "$first $second" "$(failing 4 Internal)" etcdHighNumberOfFailedGRPCRequests
+    check "and so are a voter's refusals" site_fires "$first $second" "$(failing 1 FailedPrecondition)" etcdHighNumberOfFailedGRPCRequests
+    check "a standby may be far away" site_fires "$first $second" "$(slow 1 4) $(slow 4 1)"
+    check "a voter may not" site_fires "$first $second" "$(slow 1 2)" etcdMemberCommunicationSlow
+    check "a standby falls behind" fires_on "$dir/made-up.yml" 30 rusdStandbyLags \
         <<<"      - {series: 'rusd_standby_lag_seconds{job=\"etcd\",instance=\"m1\"}', values: '0.2x20 60+60x9'}"
 fi
 
