@@ -12,7 +12,7 @@
 #   undo-etcd    restores a namespace on etcd, also from snapshot files
 #   trial        takes etcd through a canary, the live migration and back, under writes
 #   move         moves one of two tenants to another store with `rusd copy`, under writes; needs jq
-#   sites        loses a site, promotes its standbys, brings it back and switches back; needs jq
+#   sites        switches sites under requests, loses one, promotes the other, and goes back; needs jq
 #   undo-scale   measures an undo in a large store; it runs only if it is named
 #
 # k8s-test.sh [--members 1|3] [--STAGE]... [--server rusd|etcd] [--keep]

@@ -8,6 +8,7 @@
 //	k8swalk drop URL NAMESPACE               deletes one of those as Kubernetes would
 //	k8swalk walk  -kubeconfig F -members U   bulk writes, lists, races, expiry; every watch event is checked
 //	k8swalk storm -kubeconfig F -members U   writes while members are killed; no acknowledged write may be lost
+//	k8swalk handover (the same flags)        sends requests during a switch of the sites; none may fail
 //	k8swalk judge -apiserver-metrics ...     checks that the apiserver uses the expected RPCs
 //
 // Each result is one line, "  ok   ..." or "  FAIL ...", which the script counts.
@@ -64,7 +65,7 @@ type session struct {
 	eventTTL time.Duration
 	// How often the apiserver compacts.
 	compaction time.Duration
-	// The storm ends when this file exists.
+	// The storm or the handover ends when this file exists.
 	stop string
 	// A file with lines "SECONDS.NANOS what", which say what was done to the members and when.
 	marks string
@@ -72,7 +73,7 @@ type session struct {
 
 func main() {
 	if len(os.Args) < 2 {
-		fmt.Fprintln(os.Stderr, "usage: k8swalk ports|prepare|leader|fill|drop|walk|storm|judge ...")
+		fmt.Fprintln(os.Stderr, "usage: k8swalk ports|prepare|leader|fill|drop|walk|storm|handover|judge ...")
 		os.Exit(2)
 	}
 	if err := run(os.Args[1], os.Args[2:]); err != nil {
@@ -95,7 +96,7 @@ func run(command string, arguments []string) error {
 		return fill(ctx, arguments)
 	case "drop":
 		return drop(ctx, arguments)
-	case "walk", "storm", "judge":
+	case "walk", "storm", "handover", "judge":
 	default:
 		return fmt.Errorf("no such command: %s", command)
 	}
@@ -108,6 +109,8 @@ func run(command string, arguments []string) error {
 		err = s.walk()
 	case "storm":
 		err = s.storm()
+	case "handover":
+		err = s.handover()
 	case "judge":
 		err = s.judgePaths()
 	}
@@ -124,7 +127,7 @@ func open(ctx context.Context, command string, arguments []string) (*session, er
 	members := flags.String("members", "", "client URLs of the members, with commas")
 	flags.DurationVar(&s.eventTTL, "event-ttl", time.Hour, "the apiserver's --event-ttl")
 	flags.DurationVar(&s.compaction, "compaction", 5*time.Minute, "the apiserver's --etcd-compaction-interval")
-	flags.StringVar(&s.stop, "stop", "", "file that ends the storm")
+	flags.StringVar(&s.stop, "stop", "", "file that ends the storm or the handover")
 	flags.StringVar(&s.marks, "marks", "", "file that tells what was done to the members")
 	if err := flags.Parse(arguments); err != nil {
 		return nil, err

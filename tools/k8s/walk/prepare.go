@@ -19,6 +19,7 @@ import (
 
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"go.uber.org/zap"
+	"google.golang.org/grpc"
 )
 
 // printPorts keeps all ports open until it has enough, so that they differ.
@@ -105,14 +106,21 @@ var certificate = sync.OnceValues(func() (*tls.Config, error) {
 })
 
 // dial returns a client of a single member.
-func dial(url string) (*clientv3.Client, error) {
+func dial(url string) (*clientv3.Client, error) { return dialAll([]string{url}) }
+
+// dialAll returns a client of these members. As etcdctl does, it logs in with ETCDCTL_USER if that is set.
+func dialAll(urls []string, options ...grpc.DialOption) (*clientv3.Client, error) {
+	user, password, _ := strings.Cut(os.Getenv("ETCDCTL_USER"), ":")
 	shown, err := certificate()
 	if err != nil {
 		return nil, err
 	}
 	return clientv3.New(clientv3.Config{
 		TLS:                  shown,
-		Endpoints:            []string{url},
+		Endpoints:            urls,
+		Username:             user,
+		Password:             password,
+		DialOptions:          options,
 		DialTimeout:          10 * time.Second,
 		DialKeepAliveTime:    10 * time.Second,
 		DialKeepAliveTimeout: 5 * time.Second,
