@@ -382,13 +382,13 @@ restore_tenant() {
     has_value /blue/a 3
 }
 
-promote_standby() {
+promote_mirror() {
     local step
-    for step in "del --prefix /" "user add root:standby-secret" "user grant-role root root" "auth enable"; do ask_d "$step"; done
-    must d "echo secret >/etc/rusd/source.password && echo standby-secret >/etc/rusd/standby.password"
-    run copy#keep-a-standby.1
+    for step in "del --prefix /" "user add root:mirror-secret" "user grant-role root root" "auth enable"; do ask_d "$step"; done
+    must d "echo secret >/etc/rusd/source.password && echo mirror-secret >/etc/rusd/mirror.password"
+    run copy#keep-a-mirror.1
     eventually on d "curl -fsS 10.0.0.4:2382/metrics | grep '^rusd_copy_source_revision [1-9]'"
-    run copy#keep-a-standby.2
+    run copy#keep-a-mirror.2
     expect '^Promoted all keys'
     has_data d
 }
@@ -402,7 +402,7 @@ copy_keys() {
     leave_managed_etcd
     move_tenant
     restore_tenant
-    promote_standby
+    promote_mirror
     must d "sudo systemctl stop target && rm -r {target,managed}.etcd"
 }
 

@@ -113,7 +113,7 @@ async fn a_killed_etcds_directory_is_refused() {
 }
 
 #[tokio::test]
-async fn a_standbys_own_backup_ends_above_the_source() {
+async fn a_mirrors_own_backup_ends_above_the_source() {
     let (source, target) = tokio::join!(start(Kind::Rusd, 1, &[]), start(Kind::Rusd, 1, &[]));
     fill(&source, "/blue/", 3).await;
     let follower = follow(&source, &target, &[]).await;
@@ -121,7 +121,7 @@ async fn a_standbys_own_backup_ends_above_the_source() {
     let issued = write(&source, vec![put("/blue/late", "", 0)]).await;
     wait_equal(&source, &target).await;
     drop(follower);
-    let file = target.root().join("standby.db");
+    let file = target.root().join("mirror.db");
     save(&target, &file);
     let backup = format!("--from={}", file.display());
     expect(&[&backup, &to(&target), PREFIX, "--replace", "--yes"], 0, "Compared 4 keys");

@@ -3,7 +3,7 @@
 //! | file | covers |
 //! |---|---|
 //! | `once` | a single copy: leases, revisions, limits, and what it refuses |
-//! | `standby` | `--follow` and `--promote`, and a source that has lost its history |
+//! | `mirror` | `--follow` and `--promote`, and a source that has lost its history |
 //! | `cut_over` | a move under writes, and moves that fail |
 //! | `files` | one tenant's backup and restore |
 //! | `faults` | a seeded mixture of kills and compactions |
@@ -14,11 +14,11 @@
 mod cut_over;
 mod faults;
 mod files;
+mod mirror;
 mod once;
 mod races;
 mod raise;
 mod space;
-mod standby;
 
 use crate::etcd_files::dataset::etcd_cluster;
 use crate::etcd_files::round::Kind;

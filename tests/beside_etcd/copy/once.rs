@@ -50,7 +50,7 @@ async fn the_targets_own_keys_and_leases_are_kept_unless_they_are_to_be_replaced
     write(&target, ops.into()).await;
     let flags = [&from(&source), &to(&target), PREFIX];
     let before = keys(&target, "/").await;
-    expect(&flags, REFUSED, "is not a standby");
+    expect(&flags, REFUSED, "is not a mirror");
     expect(&[&flags[..], &["--replace"]].concat(), 1, "  delete \"/blue/extra\"");
     let typo = [flags[0], flags[1], "--prefix=/blue/e", "--replace", "--yes"];
     expect(&typo, REFUSED, "the source has no such keys");
@@ -60,7 +60,7 @@ async fn the_targets_own_keys_and_leases_are_kept_unless_they_are_to_be_replaced
     assert_eq!(contents(&target).await, contents(&source).await);
     let copied = keys(&target, "/blue/").await;
     assert!(copied.iter().all(|kv| kv.mod_revision > 1000 && kv.lease != 7), "{copied:?}");
-    expect(&flags, REFUSED, "is not a standby");
+    expect(&flags, REFUSED, "is not a mirror");
     expect(&[flags[0], &to(&source), PREFIX, "--replace", "--yes"], REFUSED, "the same cluster");
     assert_eq!(keys(&source, "rusd.copy/").await, []);
 }
@@ -129,12 +129,12 @@ fn flags_without_an_effect_are_refused() {
         (&format!("{both} --freeze-role=blue"), "needs --cut-over"),
         (&format!("{both} --cut-over --freeze-role="), "needs a role"),
         (&format!("{both} --follow --cut-over"), "mutually exclusive"),
-        (&format!("{both} --promote"), "only the standby"),
+        (&format!("{both} --promote"), "only the mirror"),
         ("--from=x.db --to=127.0.0.1", "is ambiguous"),
         ("--from=x.db --to=127.0.0.1:1,", "is ambiguous"),
         ("--from=x.db --to=etcd.default.svc", "is ambiguous"),
         ("--from=Cargo.toml --to=./Cargo.toml", "would overwrite"),
-        (&format!("{both} --abandon"), "only the standby"),
+        (&format!("{both} --abandon"), "only the mirror"),
         (&format!("{both} --cut-over --freeze-role=blue --max-pause=0"), "no cut-over can succeed"),
         (&format!("{both} --rate=10"), "with its unit"),
         (&format!("{both} --rate=8Mb/s"), "in bytes"),

@@ -44,7 +44,7 @@ async fn two_nearly_full_sites_follow_and_swap_roles() {
         client(&a).kv.compact(request).await.expect("compacted");
     }
     let back = ["--replace", "--yes"];
-    assert_refuses(&mut spawn_follower(&b, &a, &back), "is a standby of the target").await;
+    assert_refuses(&mut spawn_follower(&b, &a, &back), "is a mirror of the target").await;
     drop(follower);
     expect(&[&to(&b), PREFIX, "--promote"], 0, "Promoted");
 
@@ -102,7 +102,7 @@ async fn a_restore_counts_the_history_that_it_leaves() {
 }
 
 #[tokio::test]
-async fn a_standby_that_waits_for_room_can_be_promoted() {
+async fn a_mirror_that_waits_for_room_can_be_promoted() {
     let (source, target) = tokio::join!(start(Kind::Rusd, 1, &[]), start(Kind::Rusd, 1, &QUOTA));
     grant(&source, 7, 600).await;
     write(&source, vec![put("/blue/leased", "", 7)]).await;
@@ -112,7 +112,7 @@ async fn a_standby_that_waits_for_room_can_be_promoted() {
 }
 
 #[tokio::test]
-async fn a_full_standby_still_gets_deletions() {
+async fn a_full_mirror_still_gets_deletions() {
     let (source, target) = tokio::join!(start(Kind::Rusd, 1, &[]), start(Kind::Rusd, 1, &QUOTA));
     load(&source, "/blue/", 2, 1).await;
     drop(follow(&source, &target, &[]).await);

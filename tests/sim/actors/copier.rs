@@ -31,7 +31,7 @@ pub const ACTOR: Actor = Actor {
 const RANGE: (&str, &str) = ("blue/", "blue0");
 const TENANT: (&str, &str) = ("blue", "secret");
 const OTHER_KEY: &str = "other/tenant";
-/// A standby has room for its keys, but not for their history.
+/// A mirror has room for its keys, but not for their history.
 const VALUE_BYTES: usize = 10_000;
 const QUOTA_FLAG: &str = "--quota-backend-bytes=400000";
 const REFUSED: Option<i32> = Some(3);

@@ -60,7 +60,7 @@ const fn text_flag(name: &'static str, help: &'static str) -> Flag {
 
 pub static COPY: Command = Command {
     usage: "copy",
-    about: "Copy keys between clusters of rusd or etcd, keep a standby, or back up one tenant",
+    about: "Copy keys between clusters of rusd or etcd, keep a mirror, or back up one tenant",
     details: "The target ends equal to the source at one revision, with its leases. Every copied \
         key gets a higher revision than any that the source has issued, so that old watches and \
         stale updates fail. Users, roles, passwords and limits are not copied.\n\n\
@@ -98,7 +98,7 @@ pub static COPY: Command = Command {
             "5s",
             "With --freeze-role: give up, and allow writes again, within this time",
         ),
-        Flag::bool("promote", "Make a standby usable although its source is gone"),
+        Flag::bool("promote", "Make a mirror usable although its source is gone"),
         Flag::bool("abandon", "End an unfinished copy, and delete its keys from the target"),
         Flag::bool("replace", "Overwrite and delete the target's own keys in the range"),
         ALLOW_LOWER_REVISIONS,
@@ -219,7 +219,7 @@ pub async fn read(mut call: Invocation) -> Outcome<(Request, Option<Origin>, Des
     match (request.mode, &origin) {
         (Mode::Promote | Mode::Abandon, None) if is_to_cluster => {}
         (Mode::Promote | Mode::Abandon, _) => {
-            return usage("--promote and --abandon take only the standby cluster, as --to");
+            return usage("--promote and --abandon take only the mirror cluster, as --to");
         }
         (_, None) => return usage("missing --from: give a cluster's URL, or a backup"),
         (Mode::Once, _) => {}

@@ -1,4 +1,4 @@
-//! Notices other writers on the target. If clients have moved to a standby without a promotion,
+//! Notices other writers on the target. If clients have moved to a mirror without a promotion,
 //! the copier must stop, or it would overwrite what they write.
 
 use super::feed::{Feed, POLL_INTERVAL};

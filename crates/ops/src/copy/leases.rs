@@ -79,7 +79,7 @@ pub struct Leases<'a> {
     /// Where the search for unused stand-ins continues, and how many it owes.
     swept_up_to: Option<i64>,
     sweep_debt: usize,
-    /// What the stand-ins of a source stand for, if that is a standby.
+    /// What the stand-ins of a source stand for, if that is a mirror.
     originals: Mutex<BTreeMap<i64, i64>>,
 }
 

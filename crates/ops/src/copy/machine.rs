@@ -58,7 +58,7 @@ impl Revisions {
     /// `issued` is the source's highest known revision, and `margin` what a raise adds to it.
     pub fn of(mode: Mode, record: &Record, issued: i64, margin: i64) -> Self {
         let needed = match mode {
-            // Two sites that are standbys for each other would otherwise raise each other for ever.
+            // Two sites that are mirrors for each other would otherwise raise each other for ever.
             Mode::Follow if record.raised.max(record.floor) > 0 => return Self::Settled,
             // Nobody knows how far the source went after the copier last saw it.
             Mode::Promote => issued.saturating_add(margin / 2),
@@ -155,7 +155,7 @@ mod tests {
                         (mode == Mode::Promote || is_proved)
                             && (leases, revisions) == (LeaseKind::Real, Revisions::Settled)
                     }
-                    // Both would double a standby's data, or let its keys expire.
+                    // Both would double a mirror's data, or let its keys expire.
                     Action::Lift | Action::MakeLeasesReal => mode != Mode::Follow,
                     _ => true,
                 };
@@ -165,7 +165,7 @@ mod tests {
     }
 
     #[test]
-    fn a_standby_of_an_older_release_is_raised_only_when_it_ends() {
+    fn a_mirror_of_an_older_release_is_raised_only_when_it_ends() {
         let old = Record { floor: 1_000_000, ..Record::default() };
         let found = [Mode::Follow, Mode::CutOver].map(|mode| Revisions::of(mode, &old, 5, 10_000));
         assert_eq!(found, [Revisions::Settled, Revisions::Overlapping]);

@@ -20,7 +20,7 @@
 //! | `lineage.rs` | notices a source that was restored or replaced |
 //! | `leases.rs` | holds leased keys while the copy lasts |
 //! | `revisions.rs` | keeps the target's revisions above the source's |
-//! | `space.rs` | stays within the quota, and compacts a standby |
+//! | `space.rs` | stays within the quota, and compacts a mirror |
 //! | `cut_over.rs`, `freeze.rs`, `access.rs` | stops the writers, and applies the last changes |
 //! | `file.rs` | `--to=FILE` |
 

@@ -123,7 +123,7 @@ pub async fn make<'a>(
     }
     let upstream = upstream(request, source, target).await?;
     // A restore that was interrupted begins again, because it may be from another backup.
-    let continued = found.record.as_ref().filter(|record| !request.replaces && record.is_standby());
+    let continued = found.record.as_ref().filter(|record| !request.replaces && record.is_mirror());
     let mut differing_bytes = None;
     match (continued, source.live()) {
         (Some(record), Some(side)) if record.foreign_key.is_empty() => {
@@ -133,7 +133,7 @@ pub async fn make<'a>(
         (Some(record), Some(_)) => return Err(foreign_write(record)),
         (Some(_), None) => {
             return Err(Stop::Refused(
-                "the target is a standby of a cluster. To overwrite it, add --replace".into(),
+                "the target is a mirror of a cluster. To overwrite it, add --replace".into(),
             ));
         }
         (None, _) if present > 0 => {
@@ -171,7 +171,7 @@ pub async fn make<'a>(
     match source {
         Source::Backup(saved) => {
             plan.raises = match &saved.newest {
-                _ if found.record.as_ref().is_some_and(Record::is_standby) => true,
+                _ if found.record.as_ref().is_some_and(Record::is_mirror) => true,
                 Some(newest) => target
                     .raiser()
                     .is_foreign(issued, newest)
@@ -204,16 +204,16 @@ pub async fn make_without_source<'a>(
     let keys = &target.keys.described;
     let Some(record) = &plan.found.record else {
         return Err(Stop::Failed(format!(
-            "the target is not a standby for {keys}. It may be promoted already, or have another \
+            "the target is not a mirror for {keys}. It may be promoted already, or have another \
              --prefix"
         )));
     };
-    say(format_args!("The standby for {keys} has {}.", record.state()));
+    say(format_args!("The mirror for {keys} has {}.", record.state()));
     if !record.foreign_key.is_empty() {
         say(format_args!("Warning: a client has changed {} there.", quote(&record.foreign_key)));
     }
     if request.mode == Mode::Abandon {
-        if !record.is_standby() {
+        if !record.is_mirror() {
             return Err(Stop::Refused(
                 "this is an unfinished restore, so clients may be using the keys. Repeat the \
                  restore, or keep the keys as they are with --promote"
@@ -231,12 +231,12 @@ pub async fn make_without_source<'a>(
     if record.has_real_leases {
         say("Warning: an earlier command did not finish, so leased keys may have expired since.");
     }
-    plan.raises = record.is_standby();
+    plan.raises = record.is_mirror();
     plan.announce_raise(request, target, 0).await?;
     plan.confirmed(request)
 }
 
-/// The clusters that the source's keys came through, if it is a standby. The target must not be
+/// The clusters that the source's keys came through, if it is a mirror. The target must not be
 /// among them, or the copiers would pass each change around for ever.
 async fn upstream(request: &Request, source: &Source<'_>, target: &Side<'_>) -> Step<Vec<u64>> {
     let Some(side) = source.live() else { return Ok(Vec::new()) };
@@ -251,7 +251,7 @@ async fn upstream(request: &Request, source: &Source<'_>, target: &Side<'_>) -> 
     // Without --replace, a target that has the original keys is refused anyway.
     if request.replaces && ids.contains(&target.header().await?.cluster_id) {
         return Err(Stop::Refused(
-            "the source is a standby of the target. End that copy first, with --cut-over or --promote".into(),
+            "the source is a mirror of the target. End that copy first, with --cut-over or --promote".into(),
         ));
     }
     Ok(ids)
@@ -275,7 +275,7 @@ async fn check_present_keys(
     // A command that is repeated after a cut-over must not take the keys back, even if they are
     // still equal.
     let refusal = Stop::Refused(
-        "the target has such keys, and is not a standby. Clients may be using them, for example \
+        "the target has such keys, and is not a mirror. Clients may be using them, for example \
          after a cut-over. To overwrite them, add --replace"
             .into(),
     );

@@ -2,7 +2,7 @@
 //!
 //! The target's revision is raised before the first key is written, with a margin because the
 //! source goes on. If the source has used up the margin by the end of the copy, the target is
-//! raised again, and the older keys are rewritten. A standby waits with that until it is needed.
+//! raised again, and the older keys are rewritten. A mirror waits with that until it is needed.
 
 use super::side::Side;
 use super::target::{Target, touch};
@@ -16,7 +16,7 @@ use std::time::Duration;
 pub const MIN_MARGIN: i64 = 1000;
 /// Keys that are rewritten in one transaction, at most.
 const TOUCHED_KEYS: usize = 100;
-/// How often a standby on etcd catches up with the source's revision.
+/// How often a mirror on etcd catches up with the source's revision.
 const KEEP_UP_INTERVAL: Duration = Duration::from_secs(1);
 
 pub fn padding_key(record: &Record) -> Vec<u8> {
@@ -77,8 +77,8 @@ pub async fn lift(target: &mut Target<'_>, margin: i64) -> Step {
     target.commit(Vec::new()).await
 }
 
-/// Lets a standby on etcd keep up with the source's revision, which other tenants also advance.
-/// Otherwise the gap would be too large by the time that the standby is needed.
+/// Lets a mirror on etcd keep up with the source's revision, which other tenants also advance.
+/// Otherwise the gap would be too large by the time that the mirror is needed.
 pub async fn keep_up(source: &Side<'_>, target: &Side<'_>, padding_key: &[u8]) -> Step {
     loop {
         tokio::time::sleep(KEEP_UP_INTERVAL).await;
@@ -91,7 +91,7 @@ pub async fn keep_up(source: &Side<'_>, target: &Side<'_>, padding_key: &[u8]) -
             );
             return std::future::pending().await;
         }
-        // It never passes the source, which may be a standby of this target for other keys.
+        // It never passes the source, which may be a mirror of this target for other keys.
         if issued - current > MIN_MARGIN
             && space::check_padding(target, issued - current).await.is_ok()
         {

@@ -108,7 +108,7 @@ impl Source<'_> {
         self.revision().await.map(drop)
     }
 
-    /// The TTL with which a lease was granted. On a standby it may be that of a stand-in.
+    /// The TTL with which a lease was granted. On a mirror it may be that of a stand-in.
     pub async fn lease_ttl(&self, id: i64) -> Step<i64> {
         let granted = match self {
             Self::Cluster(side) => side.lease(id, false).await?.map(|it| it.ttl),

@@ -1,7 +1,7 @@
 //! Keeps a copy within the target's quota and size limits. At the quota, the NOSPACE alarm would
 //! stop the target's other tenants too.
 //!
-//! A standby has no client that compacts it, as kube-apiserver compacts the source. So the copier
+//! A mirror has no client that compacts it, as kube-apiserver compacts the source. So the copier
 //! does that, unless the target has other tenants, whose history it must keep.
 
 use super::pairs::Pairs;
@@ -33,7 +33,7 @@ const REPORT_DELAY: Duration = Duration::from_millis(250);
 const UNREPORTED_BYTES: u64 = 32 << 20;
 /// The size is also read this often, because other tenants write too.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
-/// A standby is compacted this often, and whenever a quarter of its size has been written. Each
+/// A mirror is compacted this often, and whenever a quarter of its size has been written. Each
 /// compaction keeps the history since the previous one.
 const COMPACTION_INTERVAL: Duration = Duration::from_secs(300);
 const COMPACTION_SHARE: u64 = 4;
@@ -77,7 +77,7 @@ impl Space {
         Ok(())
     }
 
-    /// The revision to compact a standby at, if that is due. `revision` is its current one.
+    /// The revision to compact a mirror at, if that is due. `revision` is its current one.
     pub fn due_compaction(&mut self, revision: i64) -> Option<i64> {
         let has_grown = self.written > COMPACTION_BYTES_MIN.max(self.in_use / COMPACTION_SHARE);
         (has_grown || self.mark.1.elapsed() > COMPACTION_INTERVAL).then(|| {
@@ -254,7 +254,7 @@ async fn read_bytes(source: &Source<'_>, prefix: &[u8]) -> Step<u64> {
     Ok(bytes)
 }
 
-/// Ends the NOSPACE alarm of a standby without other tenants, whose copier has not compacted it.
+/// Ends the NOSPACE alarm of a mirror without other tenants, whose copier has not compacted it.
 /// Under that alarm it could not even be claimed.
 pub async fn relieve(side: &Side<'_>) -> Step {
     let listed: Option<AlarmResponse> = side.ask(method::ALARM, &AlarmRequest::default()).await?;
@@ -268,7 +268,7 @@ pub async fn relieve(side: &Side<'_>) -> Step {
         let request = AlarmRequest { action, member_id: alarm.member_id, alarm: alarm.alarm };
         side.call::<AlarmResponse>(method::ALARM, &request).await?;
     }
-    say("The standby was full. Compacted it, and disarmed its NOSPACE alarm.");
+    say("The mirror was full. Compacted it, and disarmed its NOSPACE alarm.");
     Ok(())
 }
 

@@ -266,7 +266,7 @@ impl<'a> Copier<'a> {
         }
     }
 
-    /// Leaves a standby behind that can be promoted, after a copy from a cluster has stopped.
+    /// Leaves a mirror behind that can be promoted, after a copy from a cluster has stopped.
     pub async fn leave(&mut self, stop: &Stop) {
         let Some(source) = self.source.and_then(Source::live) else { return };
         let has_real_leases = self.target.record.has_real_leases;

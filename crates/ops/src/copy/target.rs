@@ -36,7 +36,7 @@ const KEY_OVERHEAD_BYTES: u64 = 64;
 const FINISH_ATTEMPTS: u32 = 5;
 /// What is known if the last transaction has had no response.
 pub const UNFINISHED: &str = "All keys are copied, but the target may or may not still be a \
-    standby. `rusd copy --promote --dry-run` shows which";
+    mirror. `rusd copy --promote --dry-run` shows which";
 
 /// The size of a transaction.
 #[derive(Clone, Copy, Debug)]
@@ -109,7 +109,7 @@ impl<'a> Target<'a> {
         found: &Found,
         fresh: Option<Record>,
     ) -> Step<Self> {
-        if found.record.as_ref().is_some_and(Record::is_standby) {
+        if found.record.as_ref().is_some_and(Record::is_mirror) {
             space::relieve(side).await?;
         }
         let created = |result: CompareResult, key: &[u8], end: Vec<u8>, revision| Compare {
@@ -216,17 +216,17 @@ impl<'a> Target<'a> {
     /// Makes sure that the target has room. A restore never compacts the cluster's own history.
     async fn reserve(&mut self, ops: &[RequestOp]) -> Step {
         let bytes = ops.iter().map(|op| self.growth(op)).sum();
-        // A standby that has stopped short of the quota must still be able to get real leases.
+        // A mirror that has stopped short of the quota must still be able to get real leases.
         let is_urgent = ops.iter().all(|op| matches!(&op.request, Some(Request::RequestPut(put)) if put.ignore_value && !put.ignore_lease));
         let reserved = self.space.reserve(self.side, bytes, is_urgent).await;
-        if matches!(reserved, Err(Stop::Full(_))) && self.record.is_standby() {
+        if matches!(reserved, Err(Stop::Full(_))) && self.record.is_mirror() {
             self.compact(self.written_at, true).await?;
             return self.space.reserve(self.side, bytes, is_urgent).await;
         }
         reserved
     }
 
-    /// Compacts a standby, if that is due.
+    /// Compacts a mirror, if that is due.
     pub async fn trim_history(&mut self) -> Step {
         let Some(revision) = self.space.due_compaction(self.written_at) else { return Ok(()) };
         self.compact(revision, false).await

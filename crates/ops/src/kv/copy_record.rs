@@ -16,11 +16,11 @@ use rusd_gocompat::quote;
 
 pub const BOOKKEEPING: &[u8] = b"rusd.copy/";
 pub const RECORDS: &[u8] = b"rusd.copy/record/";
-/// A lease that must not expire gets this TTL plus the real one, so that a copy of a standby can
+/// A lease that must not expire gets this TTL plus the real one, so that a copy of a mirror can
 /// recover that.
 pub const STAND_IN_TTL_SECS: i64 = 4_000_000_000;
 
-/// How far a copy has come. Standbys keep it across upgrades, so its tags never change.
+/// How far a copy has come. Mirrors keep it across upgrades, so its tags never change.
 #[derive(Clone, PartialEq, Message)]
 pub struct Record {
     /// A random number, which names the copy's other keys.
@@ -83,7 +83,7 @@ pub struct Record {
     /// The size of the largest value that was copied.
     #[prost(uint64, tag = "20")]
     pub largest_bytes: u64,
-    /// If the source is a standby itself: the IDs of the clusters that its keys came through.
+    /// If the source is a mirror itself: the IDs of the clusters that its keys came through.
     #[prost(fixed64, repeated, tag = "21")]
     pub upstream: Vec<u64>,
 }
@@ -104,7 +104,7 @@ impl Record {
     }
 
     /// Whether the source is a cluster. A backup may be restored into a range that clients use.
-    pub fn is_standby(&self) -> bool {
+    pub fn is_mirror(&self) -> bool {
         self.source_id != 0
     }
 
@@ -144,9 +144,9 @@ impl Record {
 }
 
 /// The prefix that a key below [`RECORDS`] describes, unless clients may be using that range.
-pub fn standby_prefix(kv: &KeyValue) -> Option<&[u8]> {
+pub fn mirror_prefix(kv: &KeyValue) -> Option<&[u8]> {
     let record = Record::read(kv).ok()?;
-    kv.key.strip_prefix(RECORDS).filter(|_| record.is_standby() && record.foreign_key.is_empty())
+    kv.key.strip_prefix(RECORDS).filter(|_| record.is_mirror() && record.foreign_key.is_empty())
 }
 
 /// What `rusd status` says of a key below [`RECORDS`].

@@ -12,7 +12,7 @@
 
 use super::backoff::with_backoff;
 use super::cluster::Cluster;
-use super::copy_record::{BOOKKEEPING, RECORDS, standby_prefix};
+use super::copy_record::{BOOKKEEPING, RECORDS, mirror_prefix};
 use super::range::KeyRange;
 use futures::{TryStreamExt, stream};
 use prost::Message;
@@ -236,7 +236,7 @@ impl Raiser<'_> {
         }
     }
 
-    /// Whether the cluster is known to have no keys beyond the range, apart from other standbys.
+    /// Whether the cluster is known to have no keys beyond the range, apart from other mirrors.
     pub async fn is_alone(self, keys: &KeyRange) -> Result<bool, RpcError> {
         // A proxy with a namespace refuses this call. It hides the other tenants' keys.
         match self.call::<IdentifyResponse>(method::IDENTIFY, IdentifyRequest {}).await {
@@ -254,8 +254,8 @@ impl Raiser<'_> {
         let revision = all.header.unwrap_or_default().revision;
         let records =
             read(&KeyRange::prefixed(RECORDS), false, revision).await?.unwrap_or_default();
-        let standbys = records.kvs.iter().filter_map(standby_prefix);
-        let others = Vec::from_iter(standbys.chain([BOOKKEEPING]).map(KeyRange::prefixed));
+        let mirrors = records.kvs.iter().filter_map(mirror_prefix);
+        let others = Vec::from_iter(mirrors.chain([BOOKKEEPING]).map(KeyRange::prefixed));
         let mut counted: Vec<&KeyRange> = Vec::new();
         let mut known = 0;
         for range in [keys].into_iter().chain(&others) {

@@ -224,7 +224,7 @@ struct Planner<'a> {
 
 impl Planner<'_> {
     async fn add(&mut self, pair: Pair) -> Outcome {
-        // An old record of `rusd copy` would make the cluster a standby again.
+        // An old record of `rusd copy` would make the cluster a mirror again.
         let is_bookkeeping = pair.0.iter().chain(&pair.1).any(|kv| kv.key.starts_with(BOOKKEEPING));
         if is_bookkeeping || (self.revision.is_some() && is_same(&pair)) {
             return Ok(());

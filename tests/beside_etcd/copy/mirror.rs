@@ -86,11 +86,11 @@ async fn leased_keys_outlast_the_copier_and_expire_after_a_promotion() {
         expect(&flags, 0, &format!("has the source's revision {issued}, as of 20"));
         let expired = || async { Some(keys(&target, "/blue/").await).filter(|kvs| kvs.len() == 1) };
         assert!(eventually("the expiry", expired).await[0].mod_revision > issued + 1000);
-        expect(&flags, 1, "not a standby");
+        expect(&flags, 1, "not a mirror");
         // The old source returns, and must not take the keys back.
         source.start(0);
         assert_refuses(&mut follower, "has taken over").await;
-        assert_refuses(&mut spawn_follower(&source, &target, &[]), "is not a standby").await;
+        assert_refuses(&mut spawn_follower(&source, &target, &[]), "is not a mirror").await;
         assert_eq!(keys(&target, "rusd.copy/").await, []);
     }
 }
@@ -124,7 +124,7 @@ async fn a_copier_gives_way_to_another_and_to_a_client() {
 }
 
 #[tokio::test]
-async fn two_sites_are_standbys_for_each_other() {
+async fn two_sites_are_mirrors_for_each_other() {
     let (source, target) = tokio::join!(start(Kind::Rusd, 1, &[]), start(Kind::Rusd, 1, &[]));
     fill(&source, "/blue/", 3).await;
     fill(&target, "/green/", 3).await;
