@@ -574,9 +574,10 @@ async fn get_ready(
     tracing::info!(local_member_id = %format_args!("{:x}", server.identity.member_id), cluster_id = %format_args!("{:x}", server.identity.cluster_id),
         "published local member to cluster through raft");
     // The leader of a new cluster decides the cluster version at once, and some clients check it.
+    // A standby needs a moment to learn that it is current.
     let _ = tokio::time::timeout(
         CLUSTER_VERSION_TIMEOUT,
-        wait_for(|| !server.state.cluster_version().is_empty()),
+        wait_for(|| !server.state.cluster_version().is_empty() && !server.consensus.is_behind()),
     )
     .await;
     Ok(true)

@@ -270,17 +270,18 @@ async fn a_promotion_names_a_surviving_voter_and_a_standby_that_one_has_missed()
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_watcher_that_has_seen_lost_writes_is_told_to_list_again() {
-    let mut cluster = sites(2, &[], &[]).await;
-    cluster.kill(0);
+    // With this timeout, the standbys are not behind yet when they are promoted.
+    let mut cluster = sites(2, &[], &["--election-timeout=5000"]).await;
     let urls = [1, 2].map(|member| cluster.members[member].client_url());
-    let watch = async |member| {
+    let watch = async |member: usize| {
         let (requests, sent) = WatchRequests::new(&Range::everything(), 100, false);
-        let opened = cluster.client(member).watch.watch(sent).await;
+        let opened = rusd_testkit::client::Client::new(&urls[member - 1]).watch.watch(sent).await;
         let mut responses = opened.expect("a stream").into_inner();
         assert!(responses.message().await.expect("no error").expect("a response").created);
         (requests, responses)
     };
     let open = [(1, watch(1).await), (2, watch(2).await)];
+    cluster.kill(0);
     eventually("the promotion", || async {
         (try_at(&urls.join(","), "promote --yes").code == Some(0)).then_some(())
     })

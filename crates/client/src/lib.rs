@@ -44,3 +44,10 @@ pub use rpc::{Method, method, prefix_end};
 pub use stream::Responses;
 pub use tonic::Code;
 pub use watch::{WatchStream, WatchUpdate, Watcher};
+
+/// The header by which a standby marks its responses, with the value `standby`.
+pub const ROLE_HEADER: &str = "rusd-role";
+/// How a gateway asks for a member's role. The status is 200 for a voter, and otherwise 503. rusd
+/// also responds on a TLS port, where it accepts no other plaintext.
+pub const ROLE_REQUEST: &[u8] =
+    b"GET /readyz/non_learner HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n";

@@ -2,6 +2,9 @@
 //!
 //! The check is a linearizable read, so it finds members that hang, lag, have no quorum or are
 //! learners. It needs no credentials: a member reaches the quorum before it refuses the caller.
+//!
+//! A standby passes that check, but refuses writes. It counts as a learner while any voter
+//! responds. Without one it gets the requests, so that serializable reads go on.
 
 use rusd_api::etcdserverpb::kv_client::KvClient;
 use rusd_api::etcdserverpb::{
@@ -9,7 +12,7 @@ use rusd_api::etcdserverpb::{
 };
 use rusd_client::{
     DEADLINE_EXCEEDED, EndpointConnector, KeepAlive, NO_LEADER, NO_RESPONSE, NOT_FOR_LEARNERS,
-    method, urls_of,
+    ROLE_HEADER, method, urls_of,
 };
 use rusd_transport::Dialer;
 use rusd_transport::limits::{PROXY_CONNECTION_WINDOW_BYTES, PROXY_STREAM_WINDOW_BYTES};
@@ -21,7 +24,7 @@ use std::time::Duration;
 use tokio::sync::{Notify, watch};
 use tokio::time::{sleep, timeout};
 use tokio_util::task::AbortOnDropHandle;
-use tonic::metadata::MetadataValue;
+use tonic::metadata::{MetadataMap, MetadataValue};
 use tonic::transport::Channel;
 use tonic::{Code, Request, Status};
 
@@ -51,7 +54,10 @@ pub struct Balancer {
 
 struct Backend {
     url: String,
+    /// What requests go by: `checked`, unless this is a standby beside a voter.
     health: Health,
+    checked: Health,
+    is_standby: bool,
     /// Why it is not healthy.
     error: String,
     /// `None` while it is down.
@@ -108,11 +114,14 @@ impl Balancer {
                     backends.push(Backend {
                         url: url.clone(),
                         health: Health::Down,
+                        checked: Health::Down,
+                        is_standby: false,
                         error: String::new(),
                         connection: None,
                     });
                 }
             }
+            rank(backends);
             kept != before || kept != backends.len()
         })
     }
@@ -170,14 +179,25 @@ impl Balancer {
         let is_failed = |own: &Connection| Arc::ptr_eq(&own.check_now, &failed.check_now);
         self.backends.send_if_modified(|backends| {
             let backend = backends.iter_mut().find(|backend| {
-                backend.health < Health::Suspect
+                backend.checked < Health::Suspect
                     && backend.connection.as_ref().is_some_and(is_failed)
             });
             let Some(backend) = backend else { return false };
-            backend.health = Health::Suspect;
-            true
+            backend.checked = Health::Suspect;
+            rank(backends)
         });
         failed.check_now.notify_one();
+    }
+
+    /// Notes that a member has refused an RPC as a standby does. Returns whether a voter may be
+    /// among the others.
+    pub(super) fn refused_by(&self, standby: &Connection) -> bool {
+        self.backends.send_if_modified(|backends| {
+            let found = backends.iter_mut().filter(|backend| *backend.url == *standby.url);
+            found.for_each(|backend| backend.is_standby = true);
+            rank(backends)
+        });
+        self.backends.borrow().iter().any(|it| !it.is_standby && it.checked != Health::Learner)
     }
 
     /// How many connections to members have been lost.
@@ -213,7 +233,7 @@ impl Balancer {
                 checks.push(check(connection.channel));
             }
             let results = futures::future::join_all(checks).await;
-            if results.iter().map(|(health, _)| *health).max() == Some(Health::Healthy) {
+            if results.iter().map(|check| check.health).max() == Some(Health::Healthy) {
                 return;
             }
             sleep(RECHECK_INTERVAL).await;
@@ -278,20 +298,21 @@ impl Balancer {
                 Ok(Err(error)) => error.reason(),
                 Err(_) => NO_RESPONSE.into(),
             };
-            self.record(&url, Health::Down, error, None);
+            self.record(&url, Check { health: Health::Down, error, is_standby: None }, None);
             sleep(RECHECK_INTERVAL).await;
         }
     }
 
     async fn check_until_closed(&self, connection: Connection) {
         loop {
-            let (health, error) = check(connection.channel.clone()).await;
+            let check = check(connection.channel.clone()).await;
+            let health = check.health;
             let interval = match health {
                 Health::Down => return,
                 Health::Healthy | Health::Learner => CHECK_INTERVAL,
                 Health::Leaderless | Health::Suspect => RECHECK_INTERVAL,
             };
-            self.record(&connection.url, health, error, Some(connection.clone()));
+            self.record(&connection.url, check, Some(connection.clone()));
             tokio::select! {
                 () = sleep(interval) => {}
                 () = connection.check_now.notified() => {}
@@ -303,7 +324,8 @@ impl Balancer {
         }
     }
 
-    fn record(&self, url: &str, health: Health, error: String, connection: Option<Connection>) {
+    fn record(&self, url: &str, check: Check, connection: Option<Connection>) {
+        let Check { health, error, is_standby } = check;
         let mut was_failing = false;
         self.backends.send_if_modified(|backends| {
             let Some(backend) = backends.iter_mut().find(|backend| backend.url == url) else {
@@ -311,7 +333,9 @@ impl Balancer {
             };
             was_failing = !std::mem::replace(&mut backend.error, error.clone()).is_empty();
             backend.connection = connection;
-            std::mem::replace(&mut backend.health, health) != health
+            backend.checked = health;
+            backend.is_standby = is_standby.unwrap_or(backend.is_standby);
+            rank(backends)
         });
         match (was_failing, error.is_empty()) {
             (true, true) => tracing::info!(url, "member reachable again"),
@@ -343,33 +367,72 @@ impl Balancer {
         }
     }
 
-    /// Returns the voters' advertised client URLs.
+    /// Returns the voters' advertised client URLs. A member list has none of a standby, so the
+    /// known ones stay while it has any. They may be the next voters.
     async fn members(&self) -> Result<Vec<String>, Status> {
         let request = MemberListRequest { linearizable: true };
         let response: MemberListResponse =
             rusd_client::unary(self.pick().await.channel, method::MEMBER_LIST, &request).await?;
+        let has_standbys =
+            response.members.iter().any(|it| it.is_learner && it.client_ur_ls.is_empty());
         let voters = response
             .members
             .into_iter()
             .filter(|member| !member.name.is_empty() && !member.is_learner);
-        Ok(urls_of(&voters.flat_map(|member| member.client_ur_ls).collect::<Vec<_>>(), false))
+        let mut urls =
+            urls_of(&voters.flat_map(|member| member.client_ur_ls).collect::<Vec<_>>(), false);
+        if has_standbys {
+            // One that has not responded yet may be a standby too.
+            let backends = self.backends.borrow();
+            let standbys = backends.iter().filter(|it| it.is_standby || it.checked == Health::Down);
+            urls.extend(standbys.map(|it| it.url.clone()));
+        }
+        Ok(urls)
     }
 }
 
-/// Returns a member's health, and the reason unless it is healthy.
-async fn check(channel: Channel) -> (Health, String) {
+/// Derives each backend's health from the checks. Returns whether any has changed.
+fn rank(backends: &mut [Backend]) -> bool {
+    let has_voter = backends.iter().any(|it| !it.is_standby && it.checked <= Health::Leaderless);
+    backends.iter_mut().fold(false, |has_changed, it| {
+        let health =
+            if it.is_standby && has_voter { it.checked.max(Health::Learner) } else { it.checked };
+        (std::mem::replace(&mut it.health, health) != health) | has_changed
+    })
+}
+
+/// The result of a health check.
+struct Check {
+    health: Health,
+    /// The reason, unless it is healthy.
+    error: String,
+    /// `None` without a response.
+    is_standby: Option<bool>,
+}
+
+async fn check(channel: Channel) -> Check {
     let range = RangeRequest { key: "health".into(), count_only: true, ..Default::default() };
     let mut request = Request::new(range);
     request.metadata_mut().insert("hasleader", MetadataValue::from_static("true"));
-    let status = match timeout(CHECK_TIMEOUT, KvClient::new(channel).range(request)).await {
-        Ok(Ok(_)) => return (Health::Healthy, String::new()),
-        Ok(Err(status)) => status,
-        Err(_) => return (Health::Suspect, NO_RESPONSE.into()),
+    let healthy = |headers: &MetadataMap| Check {
+        health: Health::Healthy,
+        error: String::new(),
+        is_standby: Some(headers.contains_key(ROLE_HEADER)),
     };
+    let status = match timeout(CHECK_TIMEOUT, KvClient::new(channel).range(request)).await {
+        Ok(Ok(response)) => return healthy(response.metadata()),
+        Ok(Err(status)) => status,
+        Err(_) => {
+            return Check { health: Health::Suspect, error: NO_RESPONSE.into(), is_standby: None };
+        }
+    };
+    let is_standby = status.metadata().contains_key(ROLE_HEADER);
     let health = match (status.code(), status.message()) {
         _ if status.source().is_some() => Health::Down,
         (_, NOT_FOR_LEARNERS) => Health::Learner,
         (_, NO_LEADER) => Health::Leaderless,
+        // It is behind.
+        (Code::Unavailable, _) if is_standby => Health::Leaderless,
         // Authentication, or a rate limit.
         (
             Code::InvalidArgument
@@ -377,10 +440,14 @@ async fn check(channel: Channel) -> (Health, String) {
             | Code::PermissionDenied
             | Code::ResourceExhausted,
             _,
-        ) => return (Health::Healthy, String::new()),
+        ) => return healthy(status.metadata()),
         _ => Health::Suspect,
     };
-    (health, status.message().into())
+    Check {
+        health,
+        error: status.message().into(),
+        is_standby: (health != Health::Down).then_some(is_standby),
+    }
 }
 
 /// False also if the member does not say, as with authentication.

@@ -3,12 +3,13 @@
 //! | failure before the response | what is sent again |
 //! |---|---|
 //! | the connection was closed, or HTTP/2 has refused the stream | everything |
+//! | a standby or a learner has refused the RPC | everything |
 //! | the connection breaks, or the member hangs, is unavailable or lacks the token | reads |
 //!
 //! So no write reaches the cluster twice.
 
 use super::balancer::{Balancer, Connection};
-use super::status::{INVALID_TOKEN, upstream_error};
+use super::status::{INVALID_TOKEN, is_for_voters, upstream_error};
 use bytes::{Bytes, BytesMut};
 use futures::future::BoxFuture;
 use futures::{StreamExt, stream};
@@ -98,6 +99,13 @@ impl Forwarder {
                 status = superseded, if retries > 0 => Err(Failure::Indefinite(status)),
             };
             match outcome {
+                // Another standby may have become a voter since its last check.
+                Ok(response)
+                    if is_for_voters(response.extensions().get())
+                        && (self.balancer.refused_by(&connection)
+                            || self.balancer.pick_other(&tried).is_some())
+                        && is_buffered
+                        && Instant::now() < give_up => {}
                 Ok(response) => {
                     let may_fail_over =
                         response.extensions().get().is_some_and(|status: &Status| {

@@ -137,6 +137,7 @@ impl BoundGateway {
     }
 
     async fn accept_loop(self) {
+        tokio::spawn(self.pool.clone().ask_roles().await);
         let pool = self.pool.clone();
         tokio::spawn(async move { pool.retry_inactive().await });
         loop {
@@ -157,7 +158,7 @@ impl BoundGateway {
 
 /// Copies bytes in both directions until either side closes.
 async fn forward(mut client: TcpStream, pool: &EndpointPool) {
-    let Some(mut member) = pool.connect().await else { return };
+    let Some((target, mut member)) = pool.connect_to_target().await else { return };
     if let Err(error) = pool::prepare(&client) {
         tracing::debug!(%error, "failed to set socket options; using the system defaults");
     }
@@ -166,10 +167,11 @@ async fn forward(mut client: TcpStream, pool: &EndpointPool) {
     let mut client_reader = BufReader::with_capacity(BUFFER_BYTES, from_client);
     let mut member_reader = BufReader::with_capacity(BUFFER_BYTES, from_member);
     // An error only means that one side has disconnected.
-    let _ = tokio::select! {
-        ended = copy_buf(&mut client_reader, &mut to_member) => ended,
-        ended = copy_buf(&mut member_reader, &mut to_client) => ended,
-    };
+    tokio::select! {
+        _ = copy_buf(&mut client_reader, &mut to_member) => {}
+        _ = copy_buf(&mut member_reader, &mut to_client) => target.has_closed.notify_one(),
+        () = pool.until_outranked(target) => {}
+    }
     let _ = tokio::join!(to_client.shutdown(), to_member.shutdown());
 }
 

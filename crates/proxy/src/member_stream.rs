@@ -2,7 +2,7 @@
 
 use super::balancer::Connection;
 use super::forwarder::Forwarder;
-use super::status::{INVALID_TOKEN, for_client};
+use super::status::{INVALID_TOKEN, for_client, is_for_voters};
 use futures::channel::mpsc;
 use futures::stream::BoxStream;
 use futures::{StreamExt, TryFutureExt};
@@ -126,6 +126,10 @@ where
     fn recover(&mut self, status: Status) -> Result<(), Status> {
         let may_retry = match status.code() {
             Code::Unavailable => true,
+            _ if is_for_voters(Some(&status)) => self
+                .call
+                .as_ref()
+                .is_some_and(|call| self.cluster.balancer.refused_by(&call.connection)),
             Code::Cancelled | Code::DeadlineExceeded | Code::Internal | Code::Unknown => {
                 self.unclear_failures += 1;
                 self.unclear_failures < MAX_UNCLEAR_FAILURES

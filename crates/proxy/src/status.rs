@@ -34,3 +34,8 @@ pub fn upstream_error(status: Status) -> Status {
 pub fn for_client(status: Status) -> Status {
     transport::decode_error(&status, MessageKind::Request).unwrap_or_else(|| upstream_error(status))
 }
+
+/// Whether a member has done nothing with an RPC, because it is no voter.
+pub(super) fn is_for_voters(status: Option<&Status>) -> bool {
+    status.is_some_and(|status| status.message() == rusd_client::NOT_FOR_LEARNERS)
+}

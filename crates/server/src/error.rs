@@ -78,6 +78,9 @@ pub enum Error {
     /// A canary makes no proposals.
     #[error("rpc not supported for learner")]
     NotForLearner,
+    /// This standby lags, or cannot reach its voters. It has done nothing with the request.
+    #[error("this standby is behind its voters")]
+    Behind,
     /// A canary has stopped serving, with its verdict.
     #[error("{0}")]
     CanaryStopped(String),

@@ -63,6 +63,7 @@ pub(crate) fn entry(error: &Error) -> Option<(Code, &'static str)> {
         Error::NotForLearner => {
             (Code::FailedPrecondition, "etcdserver: rpc not supported for learner")
         }
+        Error::Behind => (Code::Unavailable, "etcdserver: this standby is behind its voters"),
         Error::Downgrade(why) => downgrade_error(*why),
         Error::Damaged => (Code::Unavailable, "etcdserver: this member's data is damaged"),
         Error::Storage(error) if error.is_damage() => return entry(&Error::Damaged),

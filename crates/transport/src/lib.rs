@@ -28,7 +28,7 @@ pub mod tls;
 pub use cork::Cork;
 pub use dial::{Dialer, port_is_closed, port_is_open, slow_lookup};
 pub use dial_error::DialError;
-pub use port::{AcceptedConnection, Listener, Port};
+pub use port::{AcceptedConnection, Listener, PlainAnswer, Port};
 pub use proxy::ForwardProxy;
 pub use stream::{Address, RejectedConnection, RemotePeer, Stream};
 pub use target::socket_file;

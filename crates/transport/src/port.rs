@@ -234,7 +234,7 @@ impl Listener {
         tokio::select! {
             biased;
             Some(stream) = async { self.returned.lock().await.recv().await } => {
-                AcceptedConnection(Arrival::Open(Box::new(stream)))
+                AcceptedConnection(Arrival::Open(Box::new(stream)), None)
             }
             connection = self.accept_new() => connection,
         }
@@ -262,12 +262,15 @@ impl Listener {
             };
             match accepted {
                 Ok((socket, address)) => {
-                    return AcceptedConnection(Arrival::New {
-                        socket,
-                        address,
-                        plain: self.plain,
-                        acceptor: self.acceptor.clone(),
-                    });
+                    return AcceptedConnection(
+                        Arrival::New {
+                            socket,
+                            address,
+                            plain: self.plain,
+                            acceptor: self.acceptor.clone(),
+                        },
+                        None,
+                    );
                 }
                 Err(error) if is_connection_error(&error) => {}
                 Err(error) => {
@@ -301,8 +304,16 @@ fn configure_socket(stream: TcpStream, is_client: bool) -> Socket {
 }
 
 /// An accepted connection from which nothing was read yet.
-#[derive(Debug)]
-pub struct AcceptedConnection(Arrival);
+pub struct AcceptedConnection(Arrival, Option<Arc<PlainAnswer>>);
+
+/// Gets the first bytes of a plaintext client of a TLS port, and may return a response to them.
+pub type PlainAnswer = dyn Fn(&[u8]) -> Option<&'static [u8]> + Send + Sync;
+
+impl fmt::Debug for AcceptedConnection {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.0.fmt(f)
+    }
+}
 
 #[derive(Debug)]
 enum Arrival {
@@ -311,6 +322,12 @@ enum Arrival {
 }
 
 impl AcceptedConnection {
+    /// Lets `answer` respond before a plaintext client of a TLS port is disconnected.
+    #[must_use]
+    pub fn answering(self, answer: Arc<PlainAnswer>) -> Self {
+        Self(self.0, Some(answer))
+    }
+
     /// Opens the connection, after a TLS handshake if the port requires one.
     ///
     /// # Errors
@@ -334,7 +351,7 @@ impl AcceptedConnection {
         let socket = BufReader::with_capacity(RECORD_BYTES, socket);
         let opened = tokio::time::timeout(
             HANDSHAKE_TIMEOUT,
-            open(socket, address, &acceptor, plain, preferred),
+            open(socket, address, &acceptor, plain, preferred, self.1),
         )
         .await;
         opened.unwrap_or_else(|_| {
@@ -351,11 +368,20 @@ async fn open(
     acceptor: &Acceptor,
     plain: bool,
     preferred: Alpn,
+    answer: Option<Arc<PlainAnswer>>,
 ) -> Result<Stream, RejectedConnection> {
     match socket.fill_buf().await.map(|bytes| bytes.first().copied()) {
         Ok(Some(HANDSHAKE)) => acceptor.accept(socket, address, preferred).await,
         Ok(Some(_)) if plain => Ok(Stream::plain(socket, address)),
         Ok(Some(_)) => {
+            if let Some(response) = answer.and_then(|answer| answer(socket.buffer())) {
+                // The connection ends either way.
+                let _ = tokio::io::AsyncWriteExt::write_all(&mut socket, response).await;
+                return Err(RejectedConnection {
+                    hung_up: true,
+                    ..RejectedConnection::new(address, "answered")
+                });
+            }
             let why = "the client speaks without TLS; with it, its URL begins with https://".into();
             Err(RejectedConnection {
                 explanation: why,

@@ -1,6 +1,7 @@
 //! Where standbys meet the other features: joins, restores, backups, clients and proxies. The
 //! members reach each other through relays, so that a test can cut the link between the sites.
 
+mod clients;
 mod recovery;
 
 use rusd_testkit::client::{Client, http_request};

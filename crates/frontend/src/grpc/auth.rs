@@ -61,8 +61,7 @@ impl Api {
         }
     }
 
-    /// A token from the log is valid on all members, which a client of both sites needs. But a
-    /// standby must also admit its users while it lags, or has no leader.
+    /// A standby must also admit its users while it is behind. It then needs no log entry.
     async fn log_in(&self, name: String, password: String) -> Result<(i64, String), Error> {
         let server = &self.server;
         let as_voter = async {
@@ -72,10 +71,8 @@ impl Api {
         if !server.consensus.is_standby() {
             return as_voter.await;
         }
-        let limit = server.config.election_timeout;
-        if rusd_server::standby::lag::of(server).is_some_and(|lag| lag < limit)
-            && let Ok(result @ (Ok(_) | Err(Error::Rejected(_)))) =
-                tokio::time::timeout(limit, as_voter).await
+        if let result @ (Ok(_) | Err(Error::Rejected(_))) =
+            server.consensus.unless_behind(as_voter).await
         {
             return result;
         }
@@ -108,7 +105,13 @@ impl Api {
             let signed = |auth_revision| tokens.sign(&name, auth_revision, user.password_hash());
             if is_local {
                 let issue = || tokens.issue_local(&name, auth.revision());
-                let token = signed(auth.revision()).map_or_else(issue, Ok)?;
+                // A canary's voters run etcd, which knows no sealed tokens.
+                let sealed = || {
+                    let is_standby = self.server.consensus.is_standby();
+                    is_standby
+                        .then(|| tokens.issue_sealed(&name, &password, user.password_hash()))?
+                };
+                let token = signed(auth.revision()).or_else(sealed).map_or_else(issue, Ok)?;
                 // From here on a revocation finds the token.
                 if self.server.state.auth().revision() == auth.revision() {
                     return Ok((self.server.state.store().revision(), token));

@@ -1,10 +1,11 @@
 //! The Election service: leader election for clients. The oldest key under `name/` is the leader,
 //! and its value is the leader's proclamation.
 
+use super::behind::until_behind;
 use super::recipe::{self, Recipe, client_error, created_at, first_created, prefix, put};
 use super::{Api, queue};
 use bytes::Bytes;
-use futures::{Stream, StreamExt};
+use futures::Stream;
 use rusd_api::v3electionpb as pb;
 use rusd_storage::KeyValue;
 use rusd_storage::command::{Response as Applied, Txn, proposal::Command};
@@ -93,7 +94,7 @@ impl pb::election_server::Election for Api {
                 Err(status) => Some((Err(status), None)),
             }
         });
-        Ok(Response::new(Box::pin(leaders.fuse())))
+        Ok(Response::new(Box::pin(until_behind(&self.server, leaders))))
     }
 
     async fn resign(

@@ -1,10 +1,11 @@
 //! The lease keep-alive stream. Requests that arrive together are renewed as a batch, and responses
 //! keep the request order.
 
+use super::behind::until_behind;
 use super::read_ahead::RequestReader;
 use super::transport::{self, MessageKind};
 use super::{Api, child_spans, unpack};
-use futures::{Stream, StreamExt};
+use futures::Stream;
 use rusd_api::etcdserverpb as pb;
 use rusd_logging::spans::ParentSpan;
 use rusd_server::Error;
@@ -41,7 +42,7 @@ pub async fn keep_alive(
     };
     // As in etcd, the headers are sent with the first response. That saves a packet for a single
     // keep-alive.
-    let first = session.next().await?;
+    let first = api.server.consensus.unless_behind(session.next()).await?;
     // Backpressure: the transport polls this stream, so a client that does not read gets no new
     // responses.
     let responses =
@@ -56,7 +57,7 @@ pub async fn keep_alive(
                 Err(status) => Some((Err(status), (None, None))),
             }
         });
-    Ok(Response::new(Box::pin(responses.fuse())))
+    Ok(Response::new(Box::pin(until_behind(&api.server, responses))))
 }
 
 struct KeepAliveSession {

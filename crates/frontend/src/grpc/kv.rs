@@ -73,7 +73,8 @@ impl Kv for Api {
         let serializable = request.serializable;
         let range = Range::try_from(request)?;
         range_stream::check(&range)?;
-        self.read_barrier(serializable, range.revision).await?;
+        let barrier = self.read_barrier(serializable, range.revision).await;
+        barrier.map_err(|status| range_stream::refusal(&self.server, &range, status))?;
         let permit = self.access.read_keys(&credentials, &[(&range.key, &range.range_end)]).await?;
         self.server.measures.keys.ranges.inc();
         let chunks = range_stream::chunks(self.clone(), range, permit);

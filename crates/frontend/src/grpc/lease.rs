@@ -103,7 +103,8 @@ impl pb::lease_server::Lease for Api {
         } else {
             None
         };
-        let found = self.leader_leases.time_to_live(id, keys).await?;
+        let asked = self.leader_leases.time_to_live(id, keys);
+        let found = self.server.consensus.unless_behind(asked).await?;
         if let Some(permit) = permit {
             self.access.confirm(permit)?;
             // The leader may know keys that this member hasn't seen.

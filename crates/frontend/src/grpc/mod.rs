@@ -6,6 +6,7 @@
 //! ```
 
 mod auth;
+mod behind;
 mod budgets;
 mod child_spans;
 mod cluster;

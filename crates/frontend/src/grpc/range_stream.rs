@@ -49,6 +49,15 @@ pub fn check(range: &Range) -> Result<(), Status> {
     Ok(())
 }
 
+/// The Go client never repeats this call, so a standby that is behind would fail a list. But
+/// kube-apiserver falls back to `Range` for ten minutes if the method is unimplemented.
+pub fn refusal(server: &rusd_server::Server, range: &Range, status: Status) -> Status {
+    match server.consensus.is_behind() && range.key.starts_with(b"/registry/") {
+        true => Status::unimplemented("RangeStream is not served by a standby that is behind"),
+        false => status,
+    }
+}
+
 /// The state of one stream.
 struct RangeStreamState {
     api: Api,

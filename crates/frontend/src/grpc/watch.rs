@@ -5,6 +5,7 @@
 //! unless requests arrive faster than they are handled. A client that does not read is not polled,
 //! and costs only its bounded queue.
 
+use super::behind::until_behind;
 use super::read_ahead::RequestReader;
 use super::transport::{self, MessageKind};
 use super::{Api, child_spans, unpack};
@@ -82,7 +83,8 @@ impl pb::watch_server::Watch for Api {
             let hangs = Status::unavailable("etcdserver: this member's disk does not respond");
             Err(if server.consensus.has_hanging_disk() { hangs } else { damage })
         });
-        Ok(tonic::Response::new(Box::pin(responses.take_until(failed).chain(end).fuse())))
+        let responses = until_behind(&self.server, responses.take_until(failed).chain(end));
+        Ok(tonic::Response::new(Box::pin(responses)))
     }
 }
 
@@ -170,6 +172,9 @@ impl WatchSession {
                         return Err(Status::unavailable(
                             Status::from(Error::InvalidToken).message(),
                         ));
+                    }
+                    Err(_) if self.api.server.consensus.is_behind() => {
+                        return Err(Error::Behind.into());
                     }
                     Err(error) => self.stream.reject(reason(&error.into())),
                 }

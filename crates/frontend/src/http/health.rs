@@ -334,12 +334,15 @@ impl<M: HealthTarget> HealthChecker<M> {
         }
         if failed {
             let status_code = StatusCode::SERVICE_UNAVAILABLE.as_u16();
-            tracing::error!(
-                path = format!("/{}", page.name),
-                reason = report,
-                status_code,
-                "Health check error"
-            );
+            // A gateway asks for this every second, and a standby is no error.
+            if !matches!(checks, [Check::NonLearner]) {
+                tracing::error!(
+                    path = format!("/{}", page.name),
+                    reason = report,
+                    status_code,
+                    "Health check error"
+                );
+            }
             report.push('\n');
             return plain_text(StatusCode::SERVICE_UNAVAILABLE, report);
         }

@@ -10,6 +10,7 @@ use super::conn_monitor::{ConnObserver, HEADER_TIMEOUT, MonitoredConn};
 use super::h2_compat::H2Compat;
 pub use super::pings::PingPolicy;
 use super::pings::{Continuation, PingEnforcer};
+use crate::grpc::middleware::detour::Detours;
 use crate::grpc::middleware::{Middleware, RequestBody, redirect};
 use crate::small_calls::SmallCalls;
 use axum::Router;
@@ -27,7 +28,9 @@ use rusd_transport::limits::{
     MAX_HEADER_FIELDS, MAX_PEER_FRAME_BYTES, MAX_PENDING_RESET_STREAMS, PEER_STREAM_WINDOW_BYTES,
     STREAM_WINDOW_BYTES,
 };
-use rusd_transport::{AcceptedConnection, Cork, Listener, RejectedConnection, RemotePeer};
+use rusd_transport::{
+    AcceptedConnection, Cork, Listener, PlainAnswer, RejectedConnection, RemotePeer,
+};
 use std::future::poll_fn;
 use std::net::SocketAddr;
 use std::pin::{Pin, pin};
@@ -107,22 +110,29 @@ pub fn serve(
     let service = move |conn: &ConnInfo| {
         let middleware = middleware.for_connection(&conn.remote, conn.local, conn.extensions());
         let closing = conn.closing.clone();
+        let detours = Detours::new(middleware, closing.clone());
         let small_calls = conn.small_calls.clone();
         hyper::service::service_fn(move |request: Request<Incoming>| {
             let request = request.map(RequestBody::Connection);
+            detours.meet(request.headers());
+            let (detours, uri) = (detours.clone(), request.uri().clone());
+            let middleware = detours.middleware();
             if middleware.turns_away(&request) {
                 closing.cancel();
-                return Either::Right(middleware.clone().turn_away(request).boxed());
+                let refused = middleware.clone().turn_away(request);
+                return Either::Right(refused.and_then(move |it| detours.apply(&uri, it)).boxed());
             }
             let response = middleware.answer(request);
             if response.is_small() {
                 small_calls.mark_small();
             }
-            Either::Left(response.map_err(|never| -> h2::Error { match never {} }))
+            Either::Left(response.then(move |Ok(response)| detours.apply(&uri, response)))
         })
     };
+    let asked = member.clone();
+    let answer: Arc<PlainAnswer> = Arc::new(move |request| asked.answer_gateway(request));
     let delay = move || member.is_out_of_service().then_some(redirect::CONNECTION_DELAY);
-    Box::pin(serve_with(port, service, delay, streams, options))
+    Box::pin(serve_with(port, service, delay, answer, streams, options))
 }
 
 /// Serves clients without gRPC, with the default limit on concurrent streams.
@@ -189,15 +199,16 @@ fn serve_annotated(
             router.clone().oneshot(request.map(Body::new))
         })
     };
-    Box::pin(serve_with(port, service, || None, streams, options))
+    Box::pin(serve_with(port, service, || None, Arc::new(|_| None), streams, options))
 }
 
 /// Serves a port until the shutdown. `service` makes the service for one connection, which first
-/// waits for as long as `delay` says.
+/// waits for as long as `delay` says. `answer` responds to plaintext on a TLS port.
 async fn serve_with<S, B>(
     port: Listener,
     service: impl Fn(&ConnInfo) -> S + Clone + Send + 'static,
     delay: impl Fn() -> Option<Duration>,
+    answer: Arc<PlainAnswer>,
     streams: u32,
     options: ServeOptions,
 ) where
@@ -220,7 +231,7 @@ async fn serve_with<S, B>(
             accepted = accept => accepted,
         };
         let (service, options) = (service.clone(), options.clone());
-        let delay = delay();
+        let (delay, arrival) = (delay(), arrival.answering(answer.clone()));
         let small_calls = SmallCalls::default();
         let calls = small_calls.clone();
         let connection = async move {

@@ -12,6 +12,7 @@
 mod credentials;
 mod jwt;
 mod passwords;
+mod sealed;
 mod simple;
 mod tokens;
 
@@ -109,7 +110,10 @@ impl Access {
             let _ = Box::pin(self.read.linearizable()).await;
         }
         let revision = self.state.auth_revision();
-        let principal = self.tokens.principal(token, revision).ok_or(Error::InvalidToken)?;
+        let principal = match self.tokens.principal(token, revision) {
+            Some(principal) => principal,
+            None => Box::pin(self.accept_sealed(token)).await.ok_or(Error::InvalidToken)?,
+        };
         if let Tokens::Jwt(jwt) = &*self.tokens
             && principal.auth_revision() < revision
             && !jwt.is_current(credentials::text(token), &self.state.auth())
@@ -118,6 +122,25 @@ impl Access {
         }
         credentials.audit(|call| call.set_user(principal.name()));
         Ok(principal)
+    }
+
+    /// Checks a token that a standby has issued. From then on it is a simple token like any other.
+    async fn accept_sealed(&self, token: &credentials::Token) -> Option<Principal> {
+        let Tokens::Simple(simple) = &*self.tokens else { return None };
+        let prefix = credentials::text(token).strip_suffix(".0")?;
+        let sealed = sealed::Sealed::parse(prefix)?;
+        let hash_of = || Some(self.state.auth().user(&sealed.user)?.password_hash().to_vec());
+        let hash = hash_of()?;
+        let password = sealed.open(&hash, std::time::SystemTime::now(), simple.ttl)?;
+        self.passwords.verify(&sealed.user, &hash, password).await.ok()?.then_some(())?;
+        simple.add(&sealed.user, prefix, 0);
+        // From here on a revocation finds the token, but an earlier one has missed it.
+        let revision = self.state.auth_revision();
+        if hash_of() != Some(hash) {
+            simple.remove(prefix);
+            return None;
+        }
+        Some(Principal::new(&sealed.user, revision))
     }
 
     /// The principal for an administrative entry. While auth is disabled, it is the user that the

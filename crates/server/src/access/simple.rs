@@ -21,7 +21,7 @@ const MIN_TOKENS_FOR_GC: usize = 64;
 pub struct SimpleTokens {
     shards: [RwLock<TokenShard>; SHARDS],
     hasher: RandomState,
-    ttl: Duration,
+    pub(super) ttl: Duration,
     created: Instant,
 }
 
@@ -92,6 +92,11 @@ impl SimpleTokens {
         }
         session.last_use.store(now, Ordering::Relaxed);
         Some(session.user.clone())
+    }
+
+    /// Revokes one token.
+    pub(super) fn remove(&self, prefix: &str) {
+        self.shard(prefix).write().tokens.remove(prefix);
     }
 
     /// Revokes one user's tokens, or all tokens.

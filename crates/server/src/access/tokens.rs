@@ -12,7 +12,7 @@ use rusd_storage::command::TokenChange;
 use rusd_storage::types::LogPosition;
 use rusd_storage::{AuthRejection, Rejection};
 use std::collections::BTreeMap;
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 /// Length of a simple token's random prefix, as in etcd.
 const PREFIX_LEN: usize = 16;
@@ -133,6 +133,15 @@ impl Tokens {
         let prefix = self.prefix();
         self.apply_change(LogPosition::default(), TokenChange::Issued { user, token: &prefix });
         self.issue(&prefix, user, 0, auth_revision)
+    }
+
+    /// Issues a simple token without an entry that all members accept (`sealed.rs`). `None` for
+    /// another kind of token, or if the login does not fit into one.
+    pub fn issue_sealed(&self, user: &str, password: &str, password_hash: &[u8]) -> Option<String> {
+        let Self::Simple(simple) = self else { return None };
+        let prefix = super::sealed::seal(user, password, password_hash, SystemTime::now())?;
+        simple.add(user, &prefix, 0);
+        Some(format!("{prefix}.0"))
     }
 
     /// Returns the log index of the entry that issued the token. A member knows the token only

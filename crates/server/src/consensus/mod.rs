@@ -149,6 +149,44 @@ impl Consensus {
         self.role() == MemberRole::Standby
     }
 
+    /// When this process last turned from a voter into a standby.
+    pub fn demoted_at(&self) -> Option<std::time::Instant> {
+        self.role.demoted_at()
+    }
+
+    /// Whether this is a standby that lags, or cannot reach its voters.
+    pub fn is_behind(&self) -> bool {
+        self.is_standby() && *self.role.is_behind.borrow()
+    }
+
+    /// Resolves once [`Self::is_behind`].
+    pub fn until_behind(&self) -> impl Future<Output = ()> + Send + use<> {
+        let mut is_behind = self.role.is_behind.subscribe();
+        async move {
+            if is_behind.wait_for(|is_behind| *is_behind).await.is_err() {
+                std::future::pending().await
+            }
+        }
+    }
+
+    /// Runs a client's request that needs the leader. It must be safe to repeat elsewhere.
+    ///
+    /// # Errors
+    /// [`Error::Behind`] as soon as this is a standby that is behind, or the request's own.
+    pub async fn unless_behind<T, E: From<Error>>(
+        &self,
+        request: impl Future<Output = Result<T, E>>,
+    ) -> Result<T, E> {
+        if !self.is_standby() {
+            return request.await;
+        }
+        tokio::select! {
+            biased;
+            () = self.until_behind() => Err(Error::Behind.into()),
+            result = request => result,
+        }
+    }
+
     /// The index of the last entry in the local log, committed or not.
     pub fn last_index(&self) -> u64 {
         self.data.borrow_watched().last_log.as_ref().map_or(0, |id| id.index)

@@ -10,6 +10,7 @@
 use parking_lot::Mutex;
 use rusd_storage::command::MemberRole;
 use std::sync::atomic::{AtomicU8, Ordering};
+use std::time::Instant;
 use tokio::sync::watch;
 
 /// In the order of their discriminants.
@@ -28,6 +29,9 @@ pub struct OwnRole {
     /// The result, which every request reads without a lock.
     role: AtomicU8,
     changed: watch::Sender<()>,
+    demoted_at: Mutex<Option<Instant>>,
+    /// Set by `standby/lag.rs`.
+    pub is_behind: watch::Sender<bool>,
 }
 
 #[derive(Debug, Default)]
@@ -68,11 +72,19 @@ impl OwnRole {
     /// both changes.
     pub fn update(&self, change: impl FnOnce(&mut Sources)) {
         let mut sources = self.sources.lock();
+        let was_voter = sources.by_record.is_some() && sources.role().is_listed_as_voter();
         change(&mut sources);
+        if was_voter && sources.role() == MemberRole::Standby {
+            *self.demoted_at.lock() = Some(Instant::now());
+        }
         let role = sources.role() as u8;
         if self.role.swap(role, Ordering::AcqRel) != role {
             self.changed.send_replace(());
         }
+    }
+
+    pub fn demoted_at(&self) -> Option<Instant> {
+        *self.demoted_at.lock()
     }
 
     /// Waits until this member is a standby, or until it is none.

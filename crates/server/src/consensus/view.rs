@@ -150,6 +150,11 @@ impl Consensus {
         self.status().leader == self.member_id
     }
 
+    /// Whether there is a leader, or one has been heard so recently that it may be handing over.
+    pub fn expects_leader(&self) -> bool {
+        self.status().leader != 0 || self.links.contact.leader.is_within(self.timeouts().election)
+    }
+
     /// Whether, since startup, this member has heard from a leader or been acknowledged as one by a
     /// quorum.
     pub fn had_a_leader(&self) -> bool {

@@ -107,7 +107,7 @@ async fn upload(
         return Err(StepError::Corrupt);
     }
     let session = Session::open(config, server).await?;
-    server.read.linearizable().await?;
+    server.read.linearizable_within(None).await?;
     let position = Position { index: asked.index, fingerprint: asked.fingerprint };
     let tip = Cut { position, revision: asked.revision, time_ms: asked.cut_ms, term_start: 0 };
     let head = server.state.with_feed(|feed| feed.head());

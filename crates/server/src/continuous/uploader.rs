@@ -104,7 +104,7 @@ pub struct Uploader<'a> {
 
 /// Fails if a later leader has committed an entry, which it does before it lists the store.
 pub async fn confirm_leadership(server: &Server, term: u64) -> Result<(), Error> {
-    server.read.linearizable().await?;
+    server.read.linearizable_within(None).await?;
     let current = server.state.with_feed(|feed| feed.head().position.term);
     if current == term { Ok(()) } else { Err(Error::NotLeader) }
 }
@@ -375,7 +375,7 @@ impl<'a> Uploader<'a> {
         chain: &mut Chain,
         segments: &[Object],
     ) -> Result<bool, StepError> {
-        self.server.read.linearizable().await?;
+        self.server.read.linearizable_within(None).await?;
         let is_shared = segments.iter().any(|segment| {
             segment.timeline == chain.timeline && judge(self.server, segment) == Some(false)
         });

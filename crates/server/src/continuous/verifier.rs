@@ -180,7 +180,7 @@ async fn verify(
 ) -> Result<(), StepError> {
     let session = Session::open(config, server).await?;
     // A follower that is catching up might be before the first base.
-    server.read.linearizable().await?;
+    server.read.linearizable_within(None).await?;
     // A wrong state would make a good backup look damaged.
     if crate::repair::may_be_wrong(server) {
         return Err(StepError::Corrupt);

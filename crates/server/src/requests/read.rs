@@ -178,13 +178,16 @@ impl ReadIndex {
     }
 
     /// Returns once this member's state includes everything that was committed anywhere when
-    /// the call was made.
-    pub fn linearizable(&self) -> impl Future<Output = Result<(), Error>> {
-        self.linearizable_within(None)
+    /// the call was made. A standby that is behind fails at once.
+    pub async fn linearizable(&self) -> Result<(), Error> {
+        if self.0.consensus.is_standby() {
+            return Box::pin(self.0.consensus.unless_behind(self.catch_up(None))).await;
+        }
+        self.linearizable_within(None).await
     }
 
-    /// Like [`Self::linearizable`]. Once a quorum has confirmed the index, it waits for at most
-    /// `apply_timeout` until this member has applied it.
+    /// Like [`Self::linearizable`], but a standby waits as any other member does. Once a quorum has
+    /// confirmed the index, it waits for at most `apply_timeout` until this member has applied it.
     pub async fn linearizable_within(&self, apply_timeout: Option<Duration>) -> Result<(), Error> {
         if self.0.consensus.single_member_term().is_some() {
             return Ok(());

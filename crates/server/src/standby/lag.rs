@@ -3,6 +3,9 @@
 //! At each tick the standby asks the leader for a read index. Once it has applied that index, it
 //! has every write from before the time at which it asked. So the lag is an upper bound, and it
 //! keeps growing while no quorum responds. The file `STANDBY` carries it across a restart.
+//!
+//! A standby whose lag exceeds an election timeout is *behind*. It then refuses at once what needs
+//! its voters, and ends its streams, so that clients turn to a voter.
 
 use crate::Server;
 use rusd_network::tick;
@@ -14,6 +17,10 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 /// After a restart, the lag may be too high by this much.
 const SAVE_INTERVAL: Duration = Duration::from_secs(5);
+/// A current standby's lag is up to a tick and two round trips. So it is never behind with less.
+const LAG_LIMIT_MIN: Duration = Duration::from_secs(1);
+/// How often a standby that is behind checks whether it has caught up.
+const CATCH_UP_POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// With more samples that wait for their index, every second one is dropped.
 const SAMPLES_MAX: usize = 1024;
 
@@ -91,6 +98,24 @@ pub async fn measure(server: &Server) {
             let _ = tokio::task::spawn_blocking(move || write_durably(&path, &text)).await;
         }
         tick::next().await;
+    }
+}
+
+/// Keeps `Consensus::is_behind` current. It never returns.
+pub(super) async fn judge(server: &Server) {
+    let role = &server.consensus.role;
+    let limit = server.config.election_timeout.max(LAG_LIMIT_MIN);
+    loop {
+        let is_standby = server.consensus.is_standby();
+        // A former voter has no sample yet.
+        let lag = of(server).into_iter().chain(role.demoted_at().map(|at| at.elapsed())).min();
+        let left = lag.and_then(|lag| limit.checked_sub(lag));
+        let is_behind = is_standby && left.is_none();
+        role.is_behind.send_if_modified(|was| std::mem::replace(was, is_behind) != is_behind);
+        tokio::select! {
+            () = role.wait_until_standby(!is_standby) => {}
+            () = tokio::time::sleep(left.unwrap_or(CATCH_UP_POLL_INTERVAL)), if is_standby => {}
+        }
     }
 }
 

@@ -35,5 +35,5 @@ pub fn stored_log_end(server: &Server) -> LogEnd {
 
 /// Runs on every member, since any may become a standby. It never returns.
 pub async fn run(server: &Server) {
-    tokio::join!(lag::measure(server), missed_switch::watch(server));
+    tokio::join!(lag::measure(server), lag::judge(server), missed_switch::watch(server));
 }

@@ -15,6 +15,7 @@
 
 mod body;
 mod collect;
+pub(crate) mod detour;
 mod expiry;
 mod future;
 mod in_flight;
@@ -30,7 +31,7 @@ pub(crate) use self::body::SLICE_BYTES;
 pub use self::body::{RequestBody, ResponseBody};
 use self::collect::Collector;
 use self::expiry::Expiry;
-use self::future::ResponseFuture;
+pub(crate) use self::future::ResponseFuture;
 use self::prechecks::Prechecks;
 pub use self::services::CallFuture;
 use self::services::Services;

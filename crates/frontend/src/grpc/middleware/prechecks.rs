@@ -65,6 +65,11 @@ impl Prechecks {
     ) -> Result<Option<CancellationToken>, Status> {
         let consensus = &self.server.consensus;
         let path = request.uri().path();
+        let role = consensus.role();
+        // This comes first, because clients repeat a write only after this error.
+        if role == MemberRole::Standby && !serves_as_standby(path) {
+            return Err(Error::NotForLearner.into());
+        }
         let condition = self.server.repair.condition();
         if !condition.is_serving() && !serves_out_of_service(request, condition) {
             return Err(match self.server.repair.condition() {
@@ -77,10 +82,12 @@ impl Prechecks {
             && path != "/etcdserverpb.Watch/Watch"
             && !serves_while_damaged(path);
         let mut cancel = is_cancellable.then(|| self.damaged.lock().child_token());
-        match consensus.role() {
+        match role {
             MemberRole::Voter | MemberRole::PendingVoter => {}
-            MemberRole::Standby if serves_as_standby(path) => {}
-            MemberRole::Standby => return Err(Error::NotForLearner.into()),
+            MemberRole::Standby if consensus.is_behind() && follows_changes(path) => {
+                return Err(Error::Behind.into());
+            }
+            MemberRole::Standby => {}
             MemberRole::Learner | MemberRole::Canary => {
                 self.admit_as_learner(path)?;
                 cancel = self.canary_stopped.clone().filter(|_| method.kind != CallKind::Unary);
@@ -92,10 +99,12 @@ impl Prechecks {
         self.metrics.clients.count(version, method.kind == CallKind::Unary);
         let requires_leader =
             find_header(request.headers(), "hasleader").is_some_and(|value| value == "true");
-        if !requires_leader {
+        // A standby's lack of a leader says nothing about the cluster. After that error the Go
+        // client would give up a stream, a login or a txn, and repeat only a range.
+        if !requires_leader || (role == MemberRole::Standby && path != "/etcdserverpb.KV/Range") {
             return Ok(cancel);
         }
-        if consensus.status().leader == 0 {
+        if !consensus.expects_leader() {
             return Err(Error::NoLeader.into());
         }
         Ok((method.kind != CallKind::Unary).then(|| self.leaderless.lock().clone()))
@@ -150,11 +159,23 @@ pub(super) fn serves_out_of_service<B>(request: &Request<B>, condition: Conditio
     }
 }
 
-/// A standby serves what a canary does, and the calls that promote it.
+/// The streams that stay open for later changes.
+fn follows_changes(path: &str) -> bool {
+    matches!(
+        path,
+        "/etcdserverpb.Watch/Watch"
+            | "/etcdserverpb.Lease/LeaseKeepAlive"
+            | "/v3electionpb.Election/Observe"
+    )
+}
+
+/// A standby serves what a canary does, all streams, and the calls that promote it. Clients repeat
+/// a refused call elsewhere, but not a refused stream.
 fn serves_as_standby(path: &str) -> bool {
     serves_as_learner(path)
         || serves_as_canary(path)
         || is_diagnostic(path)
+        || follows_changes(path)
         || path.starts_with("/rusd.sites.")
         || path == "/rusd.revisions.History/Identify"
 }
@@ -204,7 +225,8 @@ async fn watch_leader(prechecks: Weak<Prechecks>, election_timeout: Duration) {
         if !prechecks.server.repair.condition().is_serving() {
             std::mem::take(&mut *prechecks.damaged.lock()).cancel();
         }
-        if prechecks.server.consensus.status().leader != 0 {
+        let consensus = &prechecks.server.consensus;
+        if consensus.status().leader != 0 || consensus.is_standby() {
             missed = 0;
             continue;
         }

@@ -27,7 +27,7 @@ use tonic::{Code, Status};
 pub const CONNECTION_DELAY: Duration = Duration::from_millis(250);
 /// The pause between GOAWAY and the reset. If the reset came first, the client could repeat the
 /// request on the same connection.
-const RESET_DELAY: Duration = Duration::from_millis(10);
+pub(super) const RESET_DELAY: Duration = Duration::from_millis(10);
 /// gRPC for Go repeats a request only if it fits into its buffer of 256 KiB, with its framing.
 const MAX_REPEATED_BYTES: u32 = 255 << 10;
 /// How long to wait for the first bytes of a request, which give its size.
@@ -66,7 +66,11 @@ impl Middleware {
         method.refused(Code::Unavailable);
         let is_unary_from_go = method.kind == CallKind::Unary && agent.contains("grpc-go");
         tokio::time::sleep(RESET_DELAY).await;
-        if is_unary_from_go && message_bytes(request.into_body()).await > Some(MAX_REPEATED_BYTES) {
+        // The one repetition of a refused stream could meet another standby.
+        let is_standby = self.server.consensus.is_standby();
+        if is_unary_from_go
+            && (is_standby || message_bytes(request.into_body()).await > Some(MAX_REPEATED_BYTES))
+        {
             // This is the only error after which etcd's client repeats a write of any size.
             let Ok(response) =
                 ResponseFuture::rejected(Status::from(Error::NotForLearner).into_http()).await;
