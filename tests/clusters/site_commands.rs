@@ -138,6 +138,13 @@ async fn a_voter_that_is_ahead_of_the_standby_is_forced() {
     cluster.start(2);
     cluster.wait_ready(2).await;
     expect(&cluster, 2, &format!("ctl get k {ROOT}"), 0, "newest");
+    // The standby exits, and must not come back as a voter.
+    cluster.members[3].process().wait().await;
+    let mut doctor = Command::new(rusd());
+    doctor.args(["doctor", "-w", "json", "--data-dir"]).arg(&cluster.members[3].data_dir);
+    for said in [run(doctor, TEST_TIMEOUT).stdout, cluster.log(3)] {
+        assert!(said.contains("rusd rejoin --standby"), "{said}");
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]

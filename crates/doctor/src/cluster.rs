@@ -68,13 +68,8 @@ fn check_restart(target: &Target, stored: &StoredIdentity, probes: &[PeerProbe])
     let lists: Vec<&Vec<RemoteMember>> = lists.filter(|members| !members.is_empty()).collect();
     match lists.iter().copied().flatten().find(|member| member.id == own) {
         None if !lists.is_empty() => {
-            let urls = shell_quote(config.advertise_peer_urls.join(","));
             let text = format!("member {own:x} was removed from the cluster: no peer lists it");
-            let next = format!(
-                "`rusd add {} --peer-urls={urls}`, then move its data directory aside and start it",
-                shell_quote(&config.name)
-            );
-            findings.push(Finding::error(text, next));
+            findings.push(Finding::error(text, target.remedy_for_removal()));
         }
         Some(known) => {
             let differ = known.peer_urls != config.advertise_peer_urls

@@ -155,6 +155,28 @@ impl Target {
 }
 
 impl Target {
+    /// How a member comes back that its peers have removed. A former standby gets no vote by that.
+    pub fn remedy_for_removal(&self) -> String {
+        let config = &self.config;
+        let rejoin = format!(
+            "`rusd rejoin --standby --data-dir={} --endpoints=URL` with a voter's client URL",
+            shell_quote(config.data_dir.display())
+        );
+        if self.running.is_some() {
+            // It may serve another incarnation, with writes that its peers lack.
+            return "`rusd status` compares its data with theirs".into();
+        }
+        if self.member_dir.join(markers::STANDBY).exists() {
+            return rejoin;
+        }
+        format!(
+            "`rusd add {} --peer-urls={}`, then move its data directory aside, and start it with \
+             an empty one; after a promotion, {rejoin}",
+            shell_quote(&config.name),
+            shell_quote(config.advertise_peer_urls.join(","))
+        )
+    }
+
     fn check_tokens(&self) -> Option<Finding> {
         let error = Tokens::new(&self.config.auth_token, self.config.auth_token_ttl).err()?;
         let text = format!("--auth-token={}: {error}", self.config.auth_token);
@@ -198,12 +220,7 @@ pub fn check_markers(target: &Target) -> Option<Finding> {
             stored.member_id,
             config.data_dir.display()
         );
-        let add = format!(
-            "`rusd add {} --peer-urls={}`, {then}",
-            shell_quote(&config.name),
-            shell_quote(config.advertise_peer_urls.join(","))
-        );
-        return Some(Finding::error(text, add));
+        return Some(Finding::error(text, target.remedy_for_removal()));
     }
     let is_rolled_back = directory.join(markers::SET_BACK).exists()
         && !config.force_new_cluster

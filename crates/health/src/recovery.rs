@@ -65,12 +65,14 @@ impl<'a> Copies<'a> {
         }
     }
 
-    /// The other members that these standbys expect in their promotion.
+    /// The other members that these standbys expect in their promotion. One with an outdated list
+    /// may take a voter for a standby, and refuses while that voter runs.
     pub fn left_out(&self, standbys: &[&Member]) -> Vec<&'a Member> {
         let is_expected = |member: &&Member| {
             let is_listed = standbys.iter().filter_map(|it| it.view.as_ref()).any(|view| {
                 let mut together = view.promotion.iter().filter(|_| view.is_waiting);
-                view.standbys.contains(&member.id) || together.any(|it| it.ids.contains(&member.id))
+                (member.is_running() && view.standbys.contains(&member.id))
+                    || together.any(|it| it.ids.contains(&member.id))
             });
             (is_listed || member.member_role() == MemberRole::Standby)
                 && !member.client_urls.is_empty()

@@ -94,8 +94,9 @@ pub fn history_conflict(context: &CheckContext<'_>) -> Vec<Finding> {
     }
     let members = Vec::from_iter(context.reachable().filter(|it| it.history_conflicts > Some(0)));
     // Other findings say what to do with the outsiders that have responded.
-    let is_explained = !cluster.outsiders.is_empty() || own.iter().any(|it| it.is_waiting());
-    let Some(first) = members.first().filter(|_| !is_explained) else { return Vec::new() };
+    let Some(first) = members.first().filter(|_| cluster.outsiders.is_empty()) else {
+        return Vec::new();
+    };
     let text = format!(
         "History conflict: peers of {} hold another history of this cluster, so clients may see \
          different data. The log names them. Here, {}. Compare that with their revision before you \

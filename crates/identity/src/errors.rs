@@ -127,7 +127,8 @@ pub const ALREADY_FORCED: &str = "--force-new-cluster was already applied and is
 
 /// How a removed member can rejoin. An empty data dir alone gives the same error again.
 pub const REJOIN_ADVICE: &str = "To rejoin, it must be added first (rusd add NAME --peer-urls=URL). Then move its data dir \
-     aside, and start it with an empty data dir";
+     aside, and start it with an empty data dir. For a standby, and after a promotion, use this \
+     instead: rusd rejoin --standby --data-dir=DIR --endpoints=URL";
 
 /// The remedy of replacing a member on the same host.
 fn replace_advice(id: u64) -> String {

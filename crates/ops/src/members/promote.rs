@@ -119,17 +119,15 @@ fn choose<'a>(preflight: &Preflight<'a>, without: &[String]) -> Result<Work<'a>,
             format!("--endpoints must name a standby that can be promoted ({})", each.join("; "));
         return Err((text + &diagnosis()).into());
     }
-    let expected = [standbys.clone(), copies.left_out(&standbys)].concat();
-    if let Some(unknown) = without.iter().find(|word| expected.iter().all(|it| !has_name(it, word)))
-    {
-        // One that has never started has nothing, and is left out anyway.
-        let is_it = |it: &Member| has_name(it, unknown) && it.member_role() == MemberRole::Standby;
-        if !cluster.members.iter().any(is_it) {
-            let all = names(&expected).join(", ");
-            return Err(
-                format!("--without: there is no standby {unknown:?}; they are {all}").into()
-            );
-        }
+    let views = Vec::from_iter(standbys.iter().filter_map(|member| member.view.as_ref()));
+    let is_standby = |member: &&Member| {
+        member.member_role() == MemberRole::Standby
+            || views.iter().any(|view| view.standbys.contains(&member.id))
+    };
+    let known = Vec::from_iter(cluster.members.iter().filter(is_standby));
+    if let Some(unknown) = without.iter().find(|word| known.iter().all(|it| !has_name(it, word))) {
+        let all = names(&known).join(", ");
+        return Err(format!("--without: there is no standby {unknown:?}; they are {all}").into());
     }
     standbys.retain(|member| !is_among(member, without));
     if standbys.is_empty() {
@@ -149,7 +147,9 @@ fn choose<'a>(preflight: &Preflight<'a>, without: &[String]) -> Result<Work<'a>,
     let runs = |member: &&&Member| copies.members().iter().any(|it| it.id == member.id);
     if let Some(unfit) = left_out.iter().find(runs) {
         let text = format!("{} runs, but cannot be promoted with the others", unfit.name);
-        return Err(Obstacle { text: text + &diagnosis(), is_brief: !unfit.is_reachable() });
+        // A voter that has missed a switch learns of it from its next ping.
+        let is_brief = !unfit.is_reachable() || unfit.member_role() == MemberRole::Standby;
+        return Err(Obstacle { text: text + &diagnosis(), is_brief });
     }
     check_present(&[left_out, standbys.clone()].concat(), "may have the newest writes")?;
     standbys.sort_by_key(|member| member_spec(member).id);

@@ -97,7 +97,10 @@ fn check_health(voters: &[&Member], leader: Option<&Member>) -> Result<(), Strin
     for member in voters {
         let Member { name, quota_bytes, .. } = member;
         if !member.is_reachable() || !member.has_leader || member.damage.is_some() {
-            return Err(format!("{name} is not healthy; see `rusd status`"));
+            let lack = if member.has_leader { "its data is damaged" } else { "it has no leader" };
+            let at = member.endpoint.as_ref().map(|url| format!("{url}: ")).unwrap_or_default();
+            let why = member.error.as_deref().unwrap_or(lack);
+            return Err(format!("{name} is not healthy ({at}{why}); see `rusd status`"));
         }
         if member.disk_free_bytes < member.disk_low_bytes
             || quota_bytes.is_some_and(|quota| member.db_size_in_use_bytes > Some(quota))

@@ -167,7 +167,7 @@ async fn look(
     );
     for ((member, urls), seen) in members.iter().zip(&own).zip(&mut seen) {
         let is_it =
-            |other: &Seen| other.is(member, *cluster_id) || is_on_its_host(other, member, members);
+            |other: &Seen| other.is(member, *cluster_id) || may_be_starting(other, member, members);
         let Some(place) = others.iter().position(is_it) else { continue };
         seen.is_endpoint = true;
         let Some(silent) = seen.result.as_ref().err().filter(|_| seen.described.is_none()) else {
@@ -189,8 +189,8 @@ async fn look(
 }
 
 /// A starting member of release 0.5.0 does not say who it is. An open port is taken for that of the
-/// member without a client URL, if no other member has its peer URL on that host.
-fn is_on_its_host(seen: &Seen, member: &pb::Member, members: &[pb::Member]) -> bool {
+/// member without a client URL, if that is the only such member, or the only one on that host.
+fn may_be_starting(seen: &Seen, member: &pb::Member, members: &[pb::Member]) -> bool {
     let (Err(silent), None) = (&seen.result, &seen.described) else { return false };
     let host = |url: &str| {
         let url = if url.contains("://") { url.to_owned() } else { format!("http://{url}") };
@@ -198,9 +198,12 @@ fn is_on_its_host(seen: &Seen, member: &pb::Member, members: &[pb::Member]) -> b
     };
     let is_there =
         |it: &&pb::Member| it.peer_ur_ls.iter().any(|url| host(url) == host(&silent.endpoint));
+    let is_only = |fits: &dyn Fn(&&pb::Member) -> bool| {
+        members.iter().filter(fits).map(|it| it.id).eq([member.id])
+    };
     silent.is_open
         && member.client_ur_ls.is_empty()
-        && members.iter().filter(is_there).map(|it| it.id).eq([member.id])
+        && (is_only(&is_there) || is_only(&|it| it.client_ur_ls.is_empty()))
 }
 
 fn add_outsider(cluster: &mut Cluster, seen: &Seen) {
@@ -395,4 +398,24 @@ async fn caught_up(client: &Client, committed: u64) -> Option<StatusResponse> {
         }
         sleep(POLL_INTERVAL).await;
     }
+}
+
+#[test]
+fn a_starting_member_of_an_older_release_is_recognized_by_elimination_or_by_its_host() {
+    let member = |id, client: &[&str]| pb::Member {
+        id,
+        peer_ur_ls: vec![format!("http://10.0.0.{id}:2380")],
+        client_ur_ls: client.iter().map(ToString::to_string).collect(),
+        ..pb::Member::default()
+    };
+    let members = [member(1, &["http://10.0.0.1:2379"]), member(2, &[]), member(3, &[])];
+    let found = |endpoint: &str, is_open, members: &[pb::Member]| {
+        let silent = Unreachable { endpoint: endpoint.into(), is_open, ..Unreachable::default() };
+        let seen = Seen { result: Err(silent), described: None, is_endpoint: true };
+        members.iter().find(|it| may_be_starting(&seen, it, members)).map(|it| it.id)
+    };
+    assert_eq!(found("10.0.0.3:2379", true, &members), Some(3));
+    assert_eq!(found("10.0.0.3:2379", false, &members), None);
+    assert_eq!(found("http://other:2379", true, &members), None);
+    assert_eq!(found("http://other:2379", true, &members[..2]), Some(2));
 }

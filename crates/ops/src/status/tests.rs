@@ -169,12 +169,12 @@ fn recovery(ends: [(u64, u64); 3], change: impl Fn(&mut [Member])) -> Vec<String
     for (name, (term, index)) in ["c", "d", "e"].into_iter().zip(ends) {
         members.push(Member {
             listed: ListedRole(MemberRole::from_flags(false, false, name != "c")),
-            client_urls: vec![format!("http://{name}:2379")],
             log_end: Some(LogEnd { term, index }),
             committed_index: Some(5),
             ..member(name, Role::Follower)
         });
     }
+    members.iter_mut().for_each(|it| it.client_urls = vec![format!("http://{}:2379", it.name)]);
     change(&mut members[2..]);
     let found = findings(&Cluster { members, is_listed: true, ..Cluster::default() });
     assert_eq!(found[0].name, "no_majority");
@@ -215,6 +215,16 @@ fn a_standby_whose_vote_is_in_its_log_is_forced() {
         members[1].view = Some(View { voters, ..View::default() });
     });
     assert_eq!(steps, ["on d: rusd FLAGS --force-new-cluster"]);
+}
+
+#[test]
+fn an_outdated_list_does_not_make_a_lost_voter_a_missing_standby() {
+    let steps = recovery([(1, 7), (1, 9), (1, 8)], |members| {
+        let standbys = Vec::from(["a1", "c1", "e1"].map(String::from));
+        members[2].view = Some(View { members: standbys.clone(), standbys, ..View::default() });
+    });
+    let promote = "rusd promote --without=c --endpoints=http://d:2379,http://e:2379";
+    assert_eq!(steps, ["on c: systemctl stop rusd", promote]);
 }
 
 #[test]
