@@ -4,7 +4,7 @@
 //! of all of them would use whichever connects first, and its errors would name none.
 
 use crate::status::{Cluster, Inspector, Member};
-use rusd_ctl::client::{Client, Deadline, NO_RESPONSE, RpcError};
+use rusd_ctl::client::{Client, Deadline, NO_RESPONSE, NOT_FOR_LEARNERS, RpcError};
 use std::cell::{Cell, RefCell};
 use std::fmt;
 use std::time::Duration;
@@ -98,7 +98,9 @@ impl<'a> Target<'a> {
 
 /// Whether a retry may succeed.
 pub fn is_transient(failure: &RpcError) -> bool {
+    // A standby that lags refuses what needs its voters, and the next member may not.
     failure.is_timeout
+        || failure.is(NOT_FOR_LEARNERS)
         || failure.code == Code::Unavailable
         || TRANSIENT_ERRORS.contains(&&failure.text[..])
 }
@@ -107,6 +109,7 @@ pub fn is_transient(failure: &RpcError) -> bool {
 fn only_transient_errors_are_retried() {
     let failure = |code, text: &str| RpcError::new(code, text);
     assert!(is_transient(&failure(Code::Unavailable, "etcdserver: unhealthy cluster")));
+    assert!(is_transient(&failure(Code::FailedPrecondition, NOT_FOR_LEARNERS)));
     assert!(is_transient(&RpcError::timed_out("it hangs".into())));
     assert!(!is_transient(&failure(
         Code::FailedPrecondition,
