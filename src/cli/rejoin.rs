@@ -46,11 +46,7 @@ pub fn command() -> Command {
                 .help("After `rusd promote`: move the data aside, and add it as a standby."),
         )
         .args(connection_flags().map(|name| {
-            Arg::new(name)
-                .long(name)
-                .value_name("TEXT")
-                .requires("standby")
-                .help("For the promoted cluster, as in etcdctl. Its variables work too.")
+            Arg::new(name).long(name).value_name("TEXT").requires("standby").help("As in etcdctl.")
         }))
 }
 
