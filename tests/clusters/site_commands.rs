@@ -107,8 +107,14 @@ async fn outage(ahead: usize, behind: usize) -> Cluster {
     cluster.terminate(behind).await;
     succeed(&cluster, 0, &format!("put k newest {ROOT}"), "OK").await;
     succeed(&cluster, ahead, &format!("get k {ROOT}"), "newest").await;
+    let leads = cluster.metric(ahead, "etcd_server_is_leader").await == Some(1.0);
     cluster.kill(0);
     cluster.kill(1);
+    // A leader would pass its log on, even without a quorum.
+    if leads {
+        cluster.kill(ahead);
+        cluster.start(ahead);
+    }
     cluster.start(behind);
     cluster
 }
