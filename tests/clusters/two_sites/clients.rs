@@ -140,6 +140,8 @@ async fn a_standby_that_is_cut_off_ends_its_streams_so_that_they_resume() {
         sites.client(1).read("k", true).await.expect("a read").as_deref(),
         Some(&b"first"[..])
     );
+    let leases = sites.client(1).lease.lease_leases(pb::LeaseLeasesRequest {}).await;
+    assert_eq!(leases.expect_err("a refusal").code(), Code::Unavailable);
     // The client repeats neither of these after `Unavailable`.
     let range = pb::RangeRequest { key: "k".into(), ..Default::default() };
     let read = pb::RequestOp { request: Some(pb::request_op::Request::RequestRange(range)) };

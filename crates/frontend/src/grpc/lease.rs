@@ -140,6 +140,10 @@ impl pb::lease_server::Lease for Api {
         &self,
         request: Request<pb::LeaseLeasesRequest>,
     ) -> Result<Response<pb::LeaseLeasesResponse>, Status> {
+        // The list is local, but its client has not asked for a stale one.
+        if self.server.consensus.is_behind() {
+            return Err(Error::Behind.into());
+        }
         let state = &self.server.state;
         let permit = self
             .access
