@@ -114,7 +114,7 @@ pub fn serve(
         let small_calls = conn.small_calls.clone();
         hyper::service::service_fn(move |request: Request<Incoming>| {
             let request = request.map(RequestBody::Connection);
-            detours.meet(request.headers());
+            detours.meet(request.uri(), request.headers());
             let (detours, uri) = (detours.clone(), request.uri().clone());
             let middleware = detours.middleware();
             if middleware.turns_away(&request) {

@@ -21,6 +21,7 @@ use crate::metrics::{CallKind, only_reads};
 use futures::future::{BoxFuture, Either};
 use http::{HeaderMap, HeaderValue, Response, Uri, header};
 use rusd_client::ROLE_HEADER;
+use rusd_server::access::header_token;
 use rusd_server::{Error, Server};
 use rusd_storage::{AuthRejection, Rejection};
 use std::future::{Ready, ready};
@@ -35,6 +36,8 @@ const GATEWAY_DELAY: Duration = Duration::from_secs(2);
 /// A client that returns so often with a doubtful login or token may have no other member, and
 /// gets the verdict.
 const DETOURS_MAX: u32 = 5;
+/// How much longer a client may take to connect to a voter. Its 100 attempts last longer.
+const CONNECT_DELAY: Duration = Duration::from_millis(400);
 const AUTHENTICATE: &str = "/etcdserverpb.Auth/Authenticate";
 
 type Outcome = Result<Response<ResponseBody>, h2::Error>;
@@ -145,8 +148,16 @@ impl Detours {
     }
 
     /// Notes who the client is. A member may become a standby during a request.
-    pub fn meet(&self, headers: &HeaderMap) {
+    pub fn meet(&self, uri: &Uri, headers: &HeaderMap) {
         self.agent.get_or_init(|| Agent::of(headers));
+        let server = &self.middleware.server;
+        if server.consensus.is_standby() && uri.path() == AUTHENTICATE {
+            // A client with a token has been admitted elsewhere. A new one may still be connecting.
+            let has_token = server.state.is_auth_enabled() && header_token(headers).is_some();
+            if has_token || self.opened.elapsed() < CONNECT_DELAY {
+                self.turns.logins.fetch_min(1, Relaxed);
+            }
+        }
     }
 
     /// Passes on the response to a request for `uri`, unless it is a standby's refusal.
