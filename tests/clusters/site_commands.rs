@@ -165,7 +165,8 @@ async fn a_promotion_with_a_password_ends() {
     cluster.kill(0);
     expect(&cluster, 1, &format!("promote --yes --without=m4 {ROOT}"), 1, "no standby \"m4\"");
     let change = "Voters now: m0. Voters afterwards: m1, m2, m3.";
-    expect(&cluster, 1, &format!("promote --yes {ROOT}"), 0, change);
+    // No login is that quick, but it gets as long as any other request.
+    expect(&cluster, 1, &format!("promote --yes --dial-timeout=1us {ROOT}"), 0, change);
     for member in 1..=3 {
         expect(&cluster, member, &format!("promote {ROOT}"), 0, "m3 is a voter");
     }

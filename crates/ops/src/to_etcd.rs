@@ -4,6 +4,7 @@
 use crate::status::local::is_given;
 use crate::status::{
     Cluster, Inspector, LocalConnection, Member, MemberRole, PROBE_TIMEOUT, Role, inspect_cluster,
+    probe_timeout,
 };
 use futures::future::{join_all, try_join_all};
 use rusd_client::pb::limits::{ListRequest, ListResponse};
@@ -272,8 +273,7 @@ async fn etcd_term(call: &mut Invocation, peers: &Peers) -> Outcome<Option<u64>>
 
 async fn check_cluster(mut call: Invocation, version: &str, report: &mut Report) -> Outcome {
     let settings = call.settings().await?;
-    let timeout =
-        if call.flags.is_set("command-timeout") { settings.command_timeout } else { PROBE_TIMEOUT };
+    let timeout = probe_timeout(&call, PROBE_TIMEOUT);
     let inspector = Inspector::new(settings.clone(), timeout)?;
     let cluster = inspect_cluster(&inspector).await?;
     check_members(&cluster, report);

@@ -22,7 +22,7 @@ mod wait;
 use crate::status::local::{LocalConnection, apply_by_default};
 use crate::status::{
     Cluster, ConnectionArgs, Inspector, Member, MemberRole, PROBE_TIMEOUT, connection_args,
-    consult, inspect_cluster,
+    consult, inspect_cluster, probe_timeout,
 };
 use change::Added;
 use preflight::Preflight;
@@ -379,7 +379,9 @@ impl ClusterAdmin {
         if settings.printer.format != Format::Simple {
             return settings.printer.format.unsupported();
         }
-        Ok(Self { inspector: Inspector::new(settings, PROBE_TIMEOUT)?, connection })
+        // A shorter timeout would take a slow member for a dead one.
+        let limit = probe_timeout(call, PROBE_TIMEOUT).max(PROBE_TIMEOUT);
+        Ok(Self { inspector: Inspector::new(settings, limit)?, connection })
     }
 
     fn preflight<'a>(&'a self, cluster: &'a Cluster) -> Preflight<'a> {

@@ -12,7 +12,7 @@ use super::{ADD_YES, FAILURE_DETECTION_TIMEOUT, YES, member_spec, refusal, say, 
 use crate::prompt::confirm;
 use crate::status::{
     Cluster, ConnectionArgs, Inspector, Member, MemberRole, connection_args, consult,
-    inspect_cluster,
+    inspect_cluster, probe_timeout,
 };
 use futures::future::try_join_all;
 use rusd_client::pb::sites::{
@@ -54,6 +54,7 @@ pub(super) static PROMOTE: Command = Command {
 const BUMP_MAX: i64 = 1 << 40;
 /// Most endpoints belong to the lost site, so the first look at the cluster is short.
 const FIRST_PROBE_TIMEOUT: Duration = Duration::from_secs(1);
+/// The least time that a standby gets for a login or a description.
 const DESCRIBE_TIMEOUT: Duration = Duration::from_secs(5);
 /// A standby pings its voters before it says whether it could leave them.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(15);
@@ -189,7 +190,7 @@ struct Host<'a> {
 
 impl<'a> Host<'a> {
     async fn connect(inspector: &Inspector, member: &'a Member) -> Result<Self, RpcError> {
-        let login = timeout(DESCRIBE_TIMEOUT, inspector.client(endpoint(member))).await;
+        let login = timeout(inspector.request_timeout(), inspector.client(endpoint(member))).await;
         let client = login.unwrap_or_else(|_| Err(RpcError::timed_out(NO_RESPONSE.into())));
         let client = client.map_err(|error| named(member, error))?;
         Ok(Self { member, client, state: DescribeResponse::default() })
@@ -442,6 +443,7 @@ async fn observe(
     settings: &rusd_ctl::settings::Settings,
     connection: &ConnectionArgs,
     without: &[String],
+    patience: Duration,
 ) -> Outcome<Cluster> {
     let began = Instant::now();
     let mut limit = FIRST_PROBE_TIMEOUT;
@@ -454,7 +456,7 @@ async fn observe(
             return Ok(cluster);
         };
         let may_wait = obstacle.is_brief && began.elapsed() < FAILURE_DETECTION_TIMEOUT;
-        if std::mem::replace(&mut limit, DESCRIBE_TIMEOUT) == DESCRIBE_TIMEOUT && !may_wait {
+        if std::mem::replace(&mut limit, patience) == patience && !may_wait {
             return Err(refusal(obstacle.text));
         }
         sleep(RETRY_DELAY).await;
@@ -479,9 +481,10 @@ pub(super) async fn run(mut call: Invocation) -> Outcome {
         return fail(USAGE_ERROR, format!("--bump-revision must be from 1 to {BUMP_MAX}"));
     }
     let (connection, settings) = (&connection_args(&call), call.settings().await?);
-    let cluster = &observe(&settings, connection, &request.without).await?;
+    let patience = probe_timeout(&call, DESCRIBE_TIMEOUT).max(DESCRIBE_TIMEOUT);
+    let cluster = &observe(&settings, connection, &request.without, patience).await?;
     let (inspector, preflight) =
-        (&Inspector::new(settings, DESCRIBE_TIMEOUT)?, Preflight { cluster, connection });
+        (&Inspector::new(settings, patience)?, Preflight { cluster, connection });
     match choose(&preflight, &request.without).map_err(|obstacle| refusal(obstacle.text))? {
         Work::Promote(mut standbys) => {
             let Some(endpoints) = promote(inspector, &preflight, &standbys, &request).await? else {

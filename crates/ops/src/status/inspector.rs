@@ -69,7 +69,11 @@ pub struct Unreachable {
 
 impl Inspector {
     /// Loads the TLS files named by the flags.
-    pub fn new(settings: Settings, timeout_per_member: Duration) -> Outcome<Self> {
+    pub fn new(mut settings: Settings, timeout_per_member: Duration) -> Outcome<Self> {
+        // A busy member may need all that time for the password's hash. Zero means no timeout.
+        if !settings.dial_timeout.is_zero() {
+            settings.dial_timeout = settings.dial_timeout.max(timeout_per_member);
+        }
         let secure = TlsSettings { skips_verification: true, ..settings.secure.clone() };
         let insecure = connector(&Settings { secure, ..settings.clone() })?;
         Ok(Self { connector: connector(&settings)?, insecure, settings, timeout_per_member })

@@ -145,8 +145,7 @@ async fn status(mut call: Invocation) -> Outcome {
     if !matches!(format, Format::Simple | Format::Table | Format::Json) {
         return fail(USAGE_ERROR, "unsupported output format: status prints text, or -w json");
     }
-    let probe_timeout =
-        if call.flags.is_set("command-timeout") { settings.command_timeout } else { PROBE_TIMEOUT };
+    let probe_timeout = probe_timeout(&call, PROBE_TIMEOUT);
     let mut cluster = observe(&Inspector::new(settings, probe_timeout)?).await?;
     let now_secs = chrono::Utc::now().timestamp();
     let context = CheckContext { cluster: &cluster, connection: &connection, now_secs };
@@ -165,6 +164,12 @@ async fn status(mut call: Invocation) -> Outcome {
         show::show(&cluster, &findings, now_secs, show::width()).print();
     }
     if findings.is_empty() { Ok(()) } else { Err(Exit::Reported(FAILED)) }
+}
+
+/// How long a member may take to respond.
+pub(crate) fn probe_timeout(call: &Invocation, default: Duration) -> Duration {
+    let flags = &call.flags;
+    if flags.is_set("command-timeout") { flags.duration("command-timeout") } else { default }
 }
 
 /// Captures the connection flags, so that suggested commands reach the same cluster. Environment
