@@ -124,8 +124,9 @@ impl<'a> Copies<'a> {
             Vec::from_iter(self.all.iter().copied().filter(|it| self.position(it).is_none()));
         if self.all.len() > 1 && !unknown.is_empty() {
             let text = format!(
-                "Neither force nor promote a member until you know what {} has. Repeat this \
-                 command, or stop that member and run `rusd snapshot check` on its data dir.",
+                "Use neither --force-new-cluster nor `rusd promote` until you know what {} has. \
+                 Repeat this command, or stop that member and run `rusd snapshot check` on its \
+                 data dir.",
                 names(&unknown).join(", ")
             );
             return Advice { text, next: Vec::new() };
