@@ -162,11 +162,12 @@ async fn flags_that_would_keep_a_member_from_starting_get_their_right_value() {
         (
             &[
                 empty.clone(),
-                format!("--initial-cluster=m0={own},x={other}"),
+                "--initial-advertise-peer-urls=http://127.0.0.1:9".into(),
+                format!("--initial-cluster=m0=http://127.0.0.1:9,x={other}"),
                 "--initial-cluster-state=existing".into(),
             ],
             "cluster",
-            &["member count is unequal", "--initial-cluster="],
+            &["member count is unequal", "the --initial-cluster that it prints"],
         ),
     ];
     for (flags, name, fragments) in cases {
