@@ -51,7 +51,7 @@ pub(super) static PROMOTE: Command = Command {
 };
 
 /// The members accept no more.
-const BUMP_MAX: i64 = 1 << 40;
+const BUMP_MAX: i64 = 1 << 53;
 /// Most endpoints belong to the lost site, so the first look at the cluster is short.
 const FIRST_PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 /// The least time that a standby gets for a login or a description.

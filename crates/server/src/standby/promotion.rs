@@ -26,7 +26,7 @@ use tonic::Status;
 /// lower term for a stale member.
 const TERM_JUMP: u64 = 1000;
 /// With the clock, this leaves room for thousands of promotions.
-const BUMP_MAX: i64 = 1 << 40;
+const BUMP_MAX: i64 = 1 << 53;
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// What this member knows of the sites.
