@@ -182,3 +182,34 @@ async fn without_a_freeze_it_asks_about_permissions_on_both_sides() {
     let inbound = [&from(&open), &to(&secured), "--prefix=/green/", &user, &password, "--cut-over"];
     expect(&inbound, 1, "only root may write");
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_role_that_is_deleted_meanwhile_does_not_end_the_check_of_permissions() {
+    let flags = ["--bcrypt-cost=4"];
+    let (open, secured) = tokio::join!(start(Kind::Rusd, 1, &[]), start(Kind::Rusd, 1, &flags));
+    fill(&secured, "/blue/", 1).await;
+    let [user, password] = add_tenant(&secured);
+    let mut auth = client(&secured).auth;
+    let login = AuthenticateRequest { name: "root".into(), password: "root-secret".into() };
+    let token = auth.authenticate(login).await.expect("a login").into_inner().token;
+    fn as_root<T>(message: T, token: &str) -> tonic::Request<T> {
+        let mut request = tonic::Request::new(message);
+        request.metadata_mut().insert("token", token.parse().expect("a token is text"));
+        request
+    }
+    let mut changes = tokio::task::JoinSet::new();
+    for changer in 0..8 {
+        let (mut auth, token) = (auth.clone(), token.clone());
+        changes.spawn(async move {
+            for role in (0_u64..).map(|number| format!("passing-{changer}-{number}")) {
+                let add = AuthRoleAddRequest { name: role.clone() };
+                let _ = auth.role_add(as_root(add, &token)).await;
+                let _ = auth.role_delete(as_root(AuthRoleDeleteRequest { role }, &token)).await;
+            }
+        });
+    }
+    let outbound = [&from(&secured), &to(&open), PREFIX, &user, &password, "--cut-over"];
+    for _ in 0..10 {
+        expect(&outbound, 1, "can still write to the source");
+    }
+}

@@ -4,13 +4,14 @@
 use super::side::{Side, each};
 use super::{Step, Stop};
 use crate::kv::range::KeyRange;
+use prost::Message;
 use rusd_client::pb::authpb::{Permission, permission::Type};
 use rusd_client::pb::{
     AuthRoleGetRequest, AuthRoleGetResponse, AuthRoleListRequest, AuthRoleListResponse,
     AuthStatusRequest, AuthStatusResponse, AuthUserGetRequest, AuthUserGetResponse,
     AuthUserListRequest, AuthUserListResponse,
 };
-use rusd_ctl::client::method;
+use rusd_ctl::client::{Method, method};
 use rusd_gocompat::quote;
 use std::collections::BTreeMap;
 
@@ -39,13 +40,15 @@ impl Access {
         }
         let roles = each(roles.roles, async |role| {
             let request = AuthRoleGetRequest { role };
-            let mut found: AuthRoleGetResponse = side.call(method::ROLE_GET, &request).await?;
+            let mut found: AuthRoleGetResponse =
+                unless_deleted(side, method::ROLE_GET, &request).await?;
             found.perm.retain(|permission| span(permission, side.keys).is_some());
             Ok((request.role, found.perm))
         });
         let users = each(users.users, async |name| {
             let request = AuthUserGetRequest { name };
-            let found: AuthUserGetResponse = side.call(method::USER_GET, &request).await?;
+            let found: AuthUserGetResponse =
+                unless_deleted(side, method::USER_GET, &request).await?;
             Ok((request.name, found.roles))
         });
         let (roles, users) = tokio::try_join!(roles, users)?;
@@ -93,6 +96,18 @@ impl Access {
 
 pub fn has_root(roles: &[String]) -> bool {
     roles.iter().any(|role| role == "root")
+}
+
+/// Reads a listed user or role. One that has been deleted since grants nothing.
+async fn unless_deleted<A: Message + Default>(
+    side: &Side<'_>,
+    method: Method,
+    request: &(impl Message + Clone),
+) -> Step<A> {
+    match side.try_call(method, request).await {
+        Err(failure) if failure.reason().ends_with(" name not found") => Ok(A::default()),
+        result => result.map_err(|failure| side.stop(failure)),
+    }
 }
 
 pub fn may_write(permission: &Permission) -> bool {
