@@ -35,7 +35,7 @@ check: ## decide whether this commit may be released; ONLY=k8s,sim selects suite
 	@scripts/check.sh $(subst $(comma), ,$(ONLY))
 
 sim: ## simulated clusters under faults, for MINUTES=10 or a number of SEEDS; SEED alone prints its timeline
-	SIM_FORMER=$$(scripts/last-release.sh) SIM_ACTOR=$(ACTOR) SIM_SEEDS=$(SEEDS) SIM_MINUTES=$(or $(MINUTES),$(if $(SEED)$(SEEDS),,10)) SIM_REPLAY=$(REPLAY) $(cargo_test) --test sim
+	SIM_FORMER=$$(OPTIMIZED=$(if $(DEBUG),,1) scripts/last-release.sh) SIM_FOCUS=$(FOCUS) SIM_SEEDS=$(SEEDS) SIM_MINUTES=$(or $(MINUTES),$(if $(SEED)$(SEEDS),,10)) SIM_REPLAY=$(REPLAY) $(cargo_test) --profile $(if $(DEBUG),test,sim) --test sim
 
 verify: ## formatting, lints for Rust, shell, Python and Go, rustdoc, workflows
 	scripts/lint-scripts.sh

@@ -3,13 +3,13 @@
 # outside the checkout. Until a release is published, the commit below counts as one: all later
 # commits stay compatible with its data, logs and members.
 #
-# RELEASE selects another commit. Exits with 3 if the history is missing, as in a shallow clone or
-# an archive.
+# RELEASE selects another commit, and OPTIMIZED=1 a build for long simulations. Exits with 3 if the
+# history is missing, as in a shallow clone or an archive.
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
 # The last release. Set this to the new commit after each release, and run `scripts/keep-store.sh`.
-commit="${RELEASE:-e3e4717321c893f75da221c11f272b48b9cde73c}"
-kept="${XDG_CACHE_HOME:-$HOME/.cache}/rusd-releases/$commit"
+commit="${RELEASE:-9b58d37d077f6e85e6c61a9bd070c73f4d1661d5}"
+kept="${XDG_CACHE_HOME:-$HOME/.cache}/rusd-releases/$commit${OPTIMIZED:+-optimized}"
 if [ ! -x "$kept/rusd" ]; then
     if ! git cat-file -e "$commit^{commit}" 2>/dev/null; then
         echo "the history of this checkout has no commit $commit" >&2
@@ -26,11 +26,13 @@ if [ ! -x "$kept/rusd" ]; then
     flock 9
     [ ! -x "$kept/rusd" ] || { echo "$kept/rusd" && exit; }
     git archive "$commit" | tar -x --touch -C "$source"
-    # Optimizing the dependencies would take longer than the tests that use this binary.
-    (cd "$source" && CARGO_BUILD_BUILD_DIR="$target" CARGO_TARGET_DIR="$target" CARGO_INCREMENTAL=0 "${CARGO:-cargo}" build --bin rusd \
-        --config 'profile.dev.debug=false' --config 'profile.dev.package."*".opt-level=0' \
-        --config 'profile.dev.package.rusd-storage.opt-level=0' >&2)
-    cp "$target/debug/rusd" "$kept/rusd.new"
+    # Optimizing the dependencies would take longer than most tests that use this binary.
+    profile=debug options=(--config 'profile.dev.debug=false' --config 'profile.dev.package."*".opt-level=0'
+        --config 'profile.dev.package.rusd-storage.opt-level=0')
+    [ -z "${OPTIMIZED:-}" ] || profile=release options=(--release --config 'profile.release.lto="off"')
+    (cd "$source" && CARGO_BUILD_BUILD_DIR="$target" CARGO_TARGET_DIR="$target" CARGO_INCREMENTAL=0 \
+        "${CARGO:-cargo}" build --bin rusd "${options[@]}" >&2)
+    cp "$target/$profile/rusd" "$kept/rusd.new"
     mv "$kept/rusd.new" "$kept/rusd"
 fi
 echo "$kept/rusd"

@@ -5,13 +5,13 @@
 # planted-bugs.sh [NAME...]     without names, all bugs
 # planted-bugs.sh --build       only builds the binary
 #
-# A patch begins with a sentence that describes its bug. A line "Actor: NAME" chooses the seeds' only
-# actor. The bug of vote-not-saved.patch is active only if PLANTED_VOTE_NOT_SAVED is set, and so on.
+# A patch begins with a sentence that describes its bug. A line "Focus: NAMES" is the FOCUS of its
+# seeds. The bug of vote-not-saved.patch is active only if PLANTED_VOTE_NOT_SAVED is set, and so on.
 # So one build serves all patches. They are applied to a copy of the files in target/planted.
 set -uo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.." || exit
 out=$PWD/target/planted
-export RUSD_BIN=$out/debug/rusd
+export RUSD_BIN=$out/sim/rusd
 
 build() {
     local patch
@@ -20,19 +20,19 @@ build() {
     for patch in tests/sim/planted/*.patch; do patch -s -p1 --no-backup-if-mismatch -d "$out/patched" <"$patch" || return; done
     # Copies only the files that differ, because cargo goes by their modification times.
     rsync --checksum --recursive --links --delete "$out/patched/" "$out/source" || return
-    # Optimized seeds take a third of the time. A bug must be found without debug assertions.
+    # A bug must be found without debug assertions.
     (cd "$out/source" && CARGO_TARGET_DIR=$out "${CARGO:-cargo}" build --locked --bin rusd \
-        --config profile.dev.opt-level=1 --config profile.dev.debug-assertions=false)
+        --profile sim --config profile.sim.debug-assertions=false)
 }
 
 try() { # try NAME: prints the seed that finds the bug, and the violation
-    local actor seed variable=PLANTED_${1^^} log=$out/$1.log
-    actor=$(sed -n 's/^Actor: //p' "tests/sim/planted/$1.patch") || return
-    env "${variable//-/_}=1" SIM_STOP=1 make sim ACTOR="${actor:-none}" SEED=1 SEEDS="${SEEDS:-100}" >"$log" 2>&1
+    local focus seed variable=PLANTED_${1^^} log=$out/$1.log
+    focus=$(sed -n 's/^Focus: //p' "tests/sim/planted/$1.patch") || return
+    env "${variable//-/_}=1" SIM_STOP=1 make sim FOCUS="${focus:-none}" SEED=1 SEEDS="${SEEDS:-100}" >"$log" 2>&1
     seed=$(sed -n 's/^seed \([0-9]*\): .*FAILED$/\1/p' "$log" | sort -n | head -n 1)
     [ -n "$seed" ] || { echo "no seed has found it" && return 1; }
     echo -n "seed $seed: $(grep -A1 "^seed $seed: " "$log" | sed -E '1d; s/.*(VIOLATION |panicked at)//' | cut -c-160)"
-    make sim ACTOR="${actor:-none}" SEED="$seed" SEEDS=1 >>"$log" 2>&1 ||
+    make sim FOCUS="${focus:-none}" SEED="$seed" SEEDS=1 >>"$log" 2>&1 ||
         { echo "; but that seed fails without the bug too" && return 1; }
     echo
 }

@@ -108,14 +108,17 @@ build_beside_etcd() { build_tests; }
 run_beside_etcd() { COPY_FAULTS=${LONG:+200} cargo_test --test beside_etcd; }
 
 # The simulator preloads a library, so it needs a build with glibc.
-build_sim() { cargo_test --no-run && { [ "${SEEDS:-}" = 0 ] || scripts/last-release.sh; } && { ! is_long || make build; }; }
+build_sim() {
+    cargo_test --no-run || return
+    if is_long; then make sim SEEDS=0; else [ "${SEEDS:-}" = 0 ] || scripts/last-release.sh; fi
+}
 run_sim() {
     # The first run replays a few fixed seeds.
     if is_long; then
-        export RUSD_BIN=target/release/rusd
+        unset RUSD_BIN
         run_all "MINUTES= make sim SEEDS=40 REPLAY=1" "make sim MINUTES=${MINUTES:-10}"
     else
-        run_all "cargo_test --test sim" "[ ${SEEDS:=8} = 0 ] || make sim SEED=${SEED:-1} SEEDS=$SEEDS"
+        run_all "cargo_test --test sim" "[ ${SEEDS:=8} = 0 ] || make sim DEBUG=1 SEED=${SEED:-1} SEEDS=$SEEDS"
     fi
 }
 
@@ -217,7 +220,7 @@ run_model() {
     run_all "cargo_test --test model -- --nocapture" "cargo_test --lib repair::model -- --nocapture"
 }
 
-build_planted_bugs() { cargo_test --no-run && scripts/planted-bugs.sh --build; }
+build_planted_bugs() { make sim SEEDS=0 && scripts/planted-bugs.sh --build; }
 run_planted_bugs() { scripts/planted-bugs.sh; }
 
 build_outside_crate() { scripts/outside-crate.sh --build; }

@@ -103,8 +103,8 @@ jobs:
             target/etcd-tests
             target/kubernetes-tests
             target/fuzz
-            target/sim
+            target/seeds
             target/planted/*.log
-            target/release/rusd
+            target/sim/rusd
           if-no-files-found: ignore
           retention-days: 14

@@ -124,7 +124,7 @@ impl Trial {
     pub async fn verify(self, world: &mut World, tally: FaultStats) -> Report {
         let url = |member: usize| (member, world.cluster.members[member].client_url());
         let members = world.members().into_iter().map(url).collect();
-        let Verdict { operations, log, moments, leases, violations, undecided } =
+        let Verdict { operations, log, moments, leases, violations, undecided, .. } =
             self.recording.verify(&members).await;
         let packets = world.network.as_ref().map_or((0, 0), |network| network.counts());
         let violations = [tally.violations.clone(), violations].concat();

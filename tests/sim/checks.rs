@@ -1,17 +1,16 @@
 //! The checks that run during a simulation. Those of the clients' histories run afterwards, and are
 //! in `tests/support/src/linearizability`.
 
-use crate::cluster::{Cluster, Seats, connect, name, names, request, request_over};
+use crate::cluster::{Cluster, Seats, name, names};
+use crate::operator::describe;
+use crate::requests::{REQUEST_TIMEOUT, RETRY_DELAY, request};
 use crate::status;
 use rusd::pb::etcdserverpb::{HashKvRequest, SnapshotRequest};
 use rusd_network::timeouts::PEER_STARTUP_TIMEOUT;
 use rusd_testkit::client::Client;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
-/// Longer than the server's own timeout with any flags of a world.
-pub const REQUEST_TIMEOUT: Duration = Duration::from_secs(12);
-pub const RETRY_DELAY: Duration = Duration::from_millis(200);
 const MONITOR_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Demands a write while the faults last, if they leave a healthy quorum.
@@ -62,7 +61,10 @@ pub async fn waits_for_all_voters(cluster: &Cluster, running: &Seats) -> bool {
 /// The largest set of healthy members with healthy links between them, if it is a majority of each
 /// configuration.
 fn healthy_quorum(cluster: &Cluster) -> Option<Seats> {
-    let mut healthy = cluster.members();
+    if cluster.is_dns_broken.get() {
+        return None;
+    }
+    let mut healthy = cluster.voters();
     healthy.retain(|seat| {
         let state = &cluster.seats[*seat];
         let is_up = state.is_running.get() && !state.is_paused.get();
@@ -72,33 +74,70 @@ fn healthy_quorum(cluster: &Cluster) -> Option<Seats> {
     let subsets = (1..1_u32 << healthy.len()).map(|bits| -> Seats {
         (0..healthy.len()).filter(|at| bits >> at & 1 == 1).map(|at| healthy[at]).collect()
     });
-    let (broken, configurations) = (cluster.broken_links.borrow(), cluster.configurations.borrow());
+    let broken = &*cluster.broken_links.borrow() | &*cluster.severed_links.borrow();
+    let configurations = cluster.configurations.borrow();
     subsets
         .filter(|set| !broken.iter().any(|(from, to)| set.contains(from) && set.contains(to)))
         .filter(|set| configurations.iter().all(|voters| 2 * (set & voters).len() > voters.len()))
         .max_by_key(Seats::len)
 }
 
-/// Demands a write through every member. All faults must be healed.
+/// Demands service from every member that is not cut off on purpose. All faults must be healed.
 pub async fn recovery(cluster: &Cluster) {
-    writes_through(cluster, &cluster.members()).await;
+    let (mut seats, voters) = (cluster.members(), cluster.voters());
+    let is_cut_off = |seat| cluster.severed_links.borrow().contains(&(seat, voters[0]));
+    seats.retain(|seat| !is_cut_off(*seat));
+    served_by(cluster, &seats).await;
 }
 
-/// Demands a write through each of these members.
-pub async fn writes_through(cluster: &Cluster, seats: &[usize]) {
+/// Demands service from each of these members.
+pub async fn served_by(cluster: &Cluster, seats: &[usize]) {
     let started = Instant::now();
     for &seat in seats {
-        while let Err(error) = write(seat).await {
+        while let Err(error) = serves(cluster, seat).await {
             if started.elapsed() > cluster.world.progress_timeout() {
                 let (name, elapsed) = (name(seat), started.elapsed());
-                return cluster
-                    .violation(format!("{name} has not recovered in {elapsed:.1?}: {error}"));
+                cluster.violation(format!("{name} has not recovered in {elapsed:.1?}: {error}"));
             }
             tokio::time::sleep(RETRY_DELAY).await;
         }
     }
     cluster.has_bootstrapped.set(true);
-    println!("all members write after {:.1?}", started.elapsed());
+    println!("all members serve after {:.1?}", started.elapsed());
+}
+
+/// Writes through a voter, or reads linearizably from a standby.
+pub async fn serves(cluster: &Cluster, seat: usize) -> Result<(), String> {
+    if !cluster.standbys.borrow().contains(&seat) {
+        return write(seat).await;
+    }
+    request(seat, REQUEST_TIMEOUT, async |client| client.get("other/alive").await.map(drop)).await
+}
+
+/// Demands that the cluster lists exactly the scenario's voters and standbys, so that a command
+/// that has succeeded has done all its work. A new member may be a pending voter for a moment.
+pub async fn roles(cluster: &Cluster) {
+    let mut deadline = Instant::now() + cluster.world.progress_timeout();
+    let standbys = cluster.standbys();
+    let role = |seat: usize| (name(seat), !standbys.contains(&seat), standbys.contains(&seat));
+    let expected = BTreeSet::from_iter(cluster.members().into_iter().map(role));
+    loop {
+        let listed = describe(cluster.pick(&cluster.voters()), true).await.map(|site| {
+            BTreeSet::from_iter(
+                site.members
+                    .into_iter()
+                    .map(|it| (it.name, it.is_voter && !it.is_pending, it.is_standby)),
+            )
+        });
+        if listed.as_ref() == Ok(&expected) {
+            return;
+        } else if cluster.pairs.has_faults() {
+            deadline = Instant::now() + cluster.world.progress_timeout();
+        } else if Instant::now() > deadline {
+            cluster.violation(format!("the members are {listed:?}, and not {expected:?}"));
+        }
+        tokio::time::sleep(RETRY_DELAY).await;
+    }
 }
 
 /// Writes through one member.
@@ -138,10 +177,14 @@ pub async fn snapshot(seat: usize) -> Result<Vec<u8>, String> {
 /// Demands equal snapshots, which hold the applied index, keys, leases, members and alarms. The
 /// clients must have stopped.
 pub async fn equal_state(cluster: &Cluster) {
-    let started = Instant::now();
+    let (started, members) = (Instant::now(), cluster.members());
+    // The previous release does not write the role of a standby into the file.
+    let form =
+        |at: usize| cluster.seats[members[at]].is_former.get() && !cluster.standbys().is_empty();
     loop {
-        let files = futures::future::join_all(cluster.members().into_iter().map(snapshot)).await;
-        if files.iter().all(|file| file.is_ok() && *file == files[0]) {
+        let files = futures::future::join_all(members.iter().copied().map(snapshot)).await;
+        let is_equal = |at: usize| (0..at).all(|it| form(it) != form(at) || files[it] == files[at]);
+        if (0..files.len()).all(|at| files[at].is_ok() && is_equal(at)) {
             return println!("all members have the same state");
         }
         if started.elapsed() > cluster.world.progress_timeout() {
@@ -154,26 +197,34 @@ pub async fn equal_state(cluster: &Cluster) {
 
 /// Samples the members: no term has two leaders, and no revision has two hashes. It never returns.
 pub async fn monitor(cluster: &Cluster) {
-    let (mut leaders, mut hashes) = (BTreeMap::new(), BTreeMap::new());
-    // A connection costs more real time than a sample, so it is kept until a sample fails.
-    let (mut revision, mut clients) = (0, BTreeMap::new());
+    loop {
+        monitor_era(cluster, cluster.history.era()).await;
+    }
+}
+
+/// Another incarnation may use the same terms and revisions again.
+async fn monitor_era(cluster: &Cluster, era: usize) {
+    let (mut leaders, mut hashes, mut revision) = (BTreeMap::new(), BTreeMap::new(), 0);
     loop {
         tokio::time::sleep(MONITOR_INTERVAL).await;
-        let samples = cluster.members().into_iter().map(|seat| {
-            let client = clients.remove(&seat).unwrap_or_else(|| connect(seat, MONITOR_INTERVAL));
-            request_over(client, MONITOR_INTERVAL, async move |mut client| {
+        let running =
+            cluster.members().into_iter().filter(|it| cluster.seats[*it].is_running.get());
+        let samples = running.map(|seat| {
+            request(seat, MONITOR_INTERVAL, async move |mut client| {
                 let status = client.status().await?;
                 // A member that lags would wait for the revision, and its status would be lost.
                 let mut hash = None;
                 if status.header.is_some_and(|header| header.revision >= revision) {
                     hash = client.maintenance.hash_kv(HashKvRequest { revision }).await.ok();
                 }
-                Ok((seat, status, hash.map(tonic::Response::into_inner), client))
+                Ok((seat, status, hash.map(tonic::Response::into_inner)))
             })
         });
         let samples = futures::future::join_all(samples).await;
-        for (seat, status, hash, client) in samples.into_iter().flatten() {
-            clients.insert(seat, client);
+        if cluster.history.era() != era {
+            return;
+        }
+        for (seat, status, hash) in samples.into_iter().flatten() {
             cluster.seats[seat].has_served.set(true);
             let (header, term) = (status.header.unwrap_or_default(), status.raft_term);
             revision = revision.max(header.revision);

@@ -1,25 +1,30 @@
-//! The simulated cluster as the scenario knows it: the members' processes, the active faults, and
-//! the violations so far. All tasks that use it run on one thread.
+//! The simulated cluster as the scenario knows it: the members' processes and roles, the active
+//! faults, and the violations so far. All tasks that use it run on one thread.
 
-use crate::checks::{self, REQUEST_TIMEOUT, RETRY_DELAY};
+use crate::actors::Actors;
+use crate::backup::Backup;
+use crate::checks;
+use crate::history::History;
 use crate::leases::ReusedLeases;
+use crate::operations::Memory;
+use crate::pairs::Pairs;
+use crate::requests::{self, request};
 use crate::security;
-use crate::world::{World, draw_member_flags, pick};
+use crate::world::{Feature, World, draw_member_flags, pick};
 use rand::RngExt;
 use rand::distr::uniform::{SampleRange, SampleUniform};
 use rand::rngs::StdRng;
 use rusd_sim::control;
-use rusd_sim::protocol::{Command, Disk, DiskFault, Exit, Host, Link, Machine, TOOL_HOST, address};
-use rusd_testkit::client::{Client, channel, http_request};
-use rusd_testkit::linearizability::clients::Members;
+use rusd_sim::protocol::{Command, Disk, DiskFault, Exit, Host, Link, address};
 use std::cell::{Cell, RefCell};
-use std::collections::BTreeSet;
-use std::future::Future;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 /// A set of seats.
 pub type Seats = BTreeSet<usize>;
+/// A set of links, each from one seat to another.
+pub type Links = BTreeSet<(usize, usize)>;
 
 /// The seats of the actor `pods`. No world has so many.
 pub const POD_SEATS: [usize; 3] = [55, 56, 57];
@@ -31,6 +36,9 @@ const SEGMENT_BYTES: [u64; 3] = [1 << 10, 8 << 10, 128 << 10];
 /// The place of one member.
 #[derive(Default)]
 pub struct Seat {
+    /// Whether the operator wants a member to run here. Faults hit only such seats, and a member
+    /// that they have stopped is started again.
+    pub is_in_service: Cell<bool>,
     pub is_running: Cell<bool>,
     /// Whether it is started again when it is down, as by systemd.
     pub is_supervised: Cell<bool>,
@@ -39,6 +47,9 @@ pub struct Seat {
     pub is_asleep: Cell<bool>,
     /// How many processes it has had.
     pub starts: Cell<usize>,
+    started_at: Cell<Option<Instant>>,
+    /// How often its connections were reset.
+    pub resets: Cell<usize>,
     /// Its present process has met a fault that allows it to exit.
     pub may_exit: Cell<bool>,
     /// It is joining or leaving, or has lost data. Any of its processes may exit.
@@ -47,8 +58,8 @@ pub struct Seat {
     pub has_served: Cell<bool>,
     /// Its state was changed to differ from the others'.
     pub differs: Cell<bool>,
-    /// How its last process has exited.
-    exit_code: Cell<Option<i32>>,
+    /// Whether its host has the previous release installed.
+    pub is_former: Cell<bool>,
     pub disk: Cell<Disk>,
     /// The flags that tell it how to find its cluster.
     pub bootstrap_flags: RefCell<Vec<String>>,
@@ -60,26 +71,37 @@ pub struct Cluster {
     pub world: World,
     pub seats: Vec<Seat>,
     pub random: RefCell<StdRng>,
-    /// The voters. During a change, also those after it.
+    /// The voters. During a change, each set of them that a quorum may need.
     pub configurations: RefCell<Vec<Seats>>,
-    /// The links that have a fault.
-    pub broken_links: RefCell<BTreeSet<(usize, usize)>>,
+    pub standbys: RefCell<Seats>,
+    /// The links that have a fault of the present episode.
+    pub broken_links: RefCell<Links>,
     /// Those of them that carry nothing.
-    pub cut_links: RefCell<BTreeSet<(usize, usize)>>,
-    /// The exit code and the output of the last command on the tool host.
-    tool_result: RefCell<Option<(Option<i32>, String)>>,
+    pub cut_links: RefCell<Links>,
+    /// The links that an operation has cut. The end of an episode does not heal them.
+    pub severed_links: RefCell<Links>,
+    /// Whether a member may be unable to find a peer by its name.
+    pub is_dns_broken: Cell<bool>,
+    /// Whether an operation relies on the wall clocks, so that no fault may change them.
+    pub are_clocks_right: Cell<bool>,
+    /// The hosts on which a command runs, and its exit once it has ended.
+    pub commands: RefCell<BTreeMap<Host, Option<Exit>>>,
     /// The pods that wait for their restart.
     pub exited_pods: RefCell<Seats>,
+    pub history: History,
+    pub actors: Actors,
+    pub pairs: Pairs,
+    pub memory: Memory,
+    pub backup: Option<Backup>,
     pub reused_leases: ReusedLeases,
+    /// The storage formats of which a member gets one at each start.
+    pub formats: Cell<&'static [u32]>,
     /// Whether a check has seen a write succeed.
     pub has_bootstrapped: Cell<bool>,
     /// Whether members start without the small thresholds, which multiply their syncs.
     pub has_default_sizes: Cell<bool>,
-    /// Whether the episodes have ended, and the cluster has recovered from them.
-    pub are_faults_over: Cell<bool>,
-    /// What an actor has added to the flags of all members.
-    extra_flags: RefCell<Vec<String>>,
-    unknown_flags: Vec<String>,
+    /// What an operation has added to the flags of all members.
+    pub extra_flags: RefCell<Vec<String>>,
     violations: Cell<usize>,
 }
 
@@ -100,141 +122,75 @@ pub fn client_url(seat: usize) -> String {
     format!("{}://{}:2379", security::scheme(), address(host(seat)))
 }
 
+pub fn client_urls<'a>(seats: impl IntoIterator<Item = &'a usize>) -> String {
+    seats.into_iter().map(|seat| client_url(*seat)).collect::<Vec<_>>().join(",")
+}
+
 /// The directory of a member's host.
 pub fn directory(seat: usize) -> PathBuf {
     format!("../{}", host(seat)).into()
+}
+
+/// Empties the disk of a host that runs no process.
+pub fn wipe(seat: usize) {
+    if directory(seat).exists() {
+        std::fs::remove_dir_all(directory(seat)).expect("the real disk works");
+    }
 }
 
 pub fn listen_peer_url(seat: usize) -> String {
     format!("{}://{}:2380", security::scheme(), address(host(seat)))
 }
 
-/// Sends a request over a new connection. Any failure is returned as text.
-pub async fn request<T, F: Future<Output = Result<T, tonic::Status>>>(
-    seat: usize,
-    timeout: Duration,
-    call: impl FnOnce(Client) -> F,
-) -> Result<T, String> {
-    request_over(connect(seat, timeout), timeout, call).await
-}
-
-/// A client that connects at its first request, and again after a connection has ended.
-pub fn connect(seat: usize, timeout: Duration) -> Client {
-    Client::over(channel(&client_url(seat), timeout))
-}
-
-/// Like [`request`], over an existing connection.
-pub async fn request_over<T, F: Future<Output = Result<T, tonic::Status>>>(
-    client: Client,
-    timeout: Duration,
-    call: impl FnOnce(Client) -> F,
-) -> Result<T, String> {
-    match tokio::time::timeout(timeout, call(client)).await {
-        Ok(response) => response.map_err(|status| status.message().to_string()),
-        Err(_) => Err("timed out".into()),
-    }
-}
-
-/// Repeats a request on random members until it succeeds.
-pub async fn until_ok<T>(
-    cluster: &Cluster,
-    call: impl AsyncFn(Client) -> Result<T, tonic::Status>,
-) -> T {
-    retry(|| cluster.pick(&cluster.members()), call).await
-}
-
-/// Repeats a request on one member until it succeeds.
-pub async fn until_ok_at<T>(
-    seat: usize,
-    call: impl AsyncFn(Client) -> Result<T, tonic::Status>,
-) -> T {
-    retry(|| seat, call).await
-}
-
-/// Repeats a request until it succeeds.
-pub async fn retry<T>(
-    seat: impl Fn() -> usize,
-    call: impl AsyncFn(Client) -> Result<T, tonic::Status>,
-) -> T {
-    let mut attempts = 0_u32;
-    loop {
-        match request(seat(), REQUEST_TIMEOUT, |client| call(client)).await {
-            Ok(response) => return response,
-            // This shows why an actor is stuck, without filling the timeline.
-            Err(error) if attempts >= 32 && attempts.is_power_of_two() => {
-                println!("still retrying: {error}")
-            }
-            Err(_) => {}
-        }
-        attempts += 1;
-        tokio::time::sleep(RETRY_DELAY).await;
-    }
-}
-
-/// The value of a series on a member's metrics page.
-pub async fn metric(seat: usize, series: &str) -> Option<f64> {
-    let url = client_url(seat);
-    let (_, page) =
-        tokio::time::timeout(REQUEST_TIMEOUT, http_request(&url, "GET", "/metrics", ""))
-            .await
-            .ok()??;
-    page.lines().find_map(|line| line.strip_prefix(series)?.trim().parse().ok())
-}
-
-/// A client for each seat. A connection costs more real time than a request.
-pub struct Connections(Vec<Client>);
-
-impl Connections {
-    pub fn new(cluster: &Cluster) -> Self {
-        Self((0..cluster.seats.len()).map(|seat| connect(seat, REQUEST_TIMEOUT)).collect())
-    }
-
-    pub fn to(&self, seat: usize) -> Client {
-        self.0[seat].clone()
-    }
-
-    pub fn any(&self, cluster: &Cluster) -> Client {
-        self.to(cluster.pick(&cluster.members()))
-    }
-}
-
 impl Cluster {
     /// Sets up the links and disks, and starts the initial members.
-    pub fn start(world: World, random: StdRng, unknown_flags: &str) -> Self {
-        let members: Seats = (0..world.members).collect();
+    pub fn start(world: World, random: StdRng, backup: Option<Backup>) -> Self {
+        let voters: Seats = (0..world.members).collect();
         let cluster = Self {
             seats: world.seats.iter().map(|_| Seat::default()).collect(),
+            formats: Cell::new(if world.has(Feature::OldFormats) {
+                world.old_formats
+            } else {
+                &[3]
+            }),
             world,
             random: RefCell::new(random),
-            configurations: RefCell::new(vec![members.clone()]),
+            configurations: RefCell::new(vec![voters.clone()]),
+            standbys: RefCell::default(),
             broken_links: RefCell::default(),
             cut_links: RefCell::default(),
-            tool_result: RefCell::default(),
+            severed_links: RefCell::default(),
+            is_dns_broken: Cell::new(false),
+            are_clocks_right: Cell::new(false),
+            commands: RefCell::default(),
             exited_pods: RefCell::default(),
+            history: History::default(),
+            actors: Actors::default(),
+            pairs: Pairs::default(),
+            memory: Memory::default(),
+            backup,
             reused_leases: ReusedLeases::default(),
-            unknown_flags: unknown_flags.split_terminator(',').map(String::from).collect(),
             has_bootstrapped: Cell::new(false),
             has_default_sizes: Cell::new(false),
-            are_faults_over: Cell::new(false),
             extra_flags: RefCell::default(),
             violations: Cell::new(0),
         };
-        for (seat, hardware) in cluster.world.seats.iter().enumerate() {
-            let link = Link { latency: hardware.client_latency, ..Link::default() };
-            cluster.execute(Command::Link(0, host(seat), link));
-            cluster.execute(Command::Link(host(seat), 0, link));
-            for (to, link) in cluster.world.links[seat].iter().enumerate() {
-                cluster.execute(Command::Link(host(seat), host(to), *link));
-            }
+        for (seat, state) in cluster.seats.iter().enumerate() {
+            cluster.admit_clients(seat, true);
+            (0..cluster.seats.len()).for_each(|to| cluster.set_link(seat, to, None));
             cluster.set_disk(seat, cluster.healthy_disk(seat));
+            state.is_former.set(cluster.world.has(Feature::PreviousRelease) && cluster.chance(0.7));
         }
         crate::names::publish(&cluster);
-        members.iter().for_each(|seat| cluster.start_new_member(*seat, &members, "new"));
+        for seat in &voters {
+            cluster.set_bootstrap_flags(*seat, &voters, "new");
+            cluster.restart(*seat);
+        }
         cluster
     }
 
     pub fn peer_url(&self, seat: usize) -> String {
-        match self.world.has_names {
+        match self.world.has(Feature::Names) {
             true => format!("{}://{}:2380", security::scheme(), crate::names::host_name(seat)),
             false => listen_peer_url(seat),
         }
@@ -249,8 +205,28 @@ impl Cluster {
         self.violations.get() > 0
     }
 
+    /// Runs work that must end within this many times [`World::progress_timeout`].
+    pub async fn within<T>(&self, timeouts: u32, what: &str, work: impl Future<Output = T>) -> T {
+        let timeout = self.world.progress_timeout() * timeouts;
+        match tokio::time::timeout(timeout, Box::pin(work)).await {
+            Ok(result) => result,
+            Err(_) => self.fail(format!("{what} is not complete after {timeout:?}")).await,
+        }
+    }
+
+    /// Reports a violation after which the caller cannot go on. The run then ends.
+    pub async fn fail<T>(&self, what: impl std::fmt::Display) -> T {
+        self.violation(what);
+        std::future::pending().await
+    }
+
     pub fn pick<T: Copy>(&self, choices: &[T]) -> T {
         pick(&mut self.random.borrow_mut(), choices)
+    }
+
+    /// Each of these seats with the same probability.
+    pub fn some_of(&self, seats: &[usize], probability: f64) -> Vec<usize> {
+        seats.iter().copied().filter(|_| self.chance(probability)).collect()
     }
 
     pub fn chance(&self, probability: f64) -> bool {
@@ -268,18 +244,34 @@ impl Cluster {
     }
 
     /// The seats that are voters, or may be.
-    pub fn members(&self) -> Vec<usize> {
+    pub fn voters(&self) -> Vec<usize> {
         let all: Seats = self.configurations.borrow().iter().flatten().copied().collect();
         all.into_iter().collect()
     }
 
-    pub fn member_urls(&self) -> Members {
-        self.members().into_iter().map(|seat| (seat, client_url(seat))).collect()
+    pub fn standbys(&self) -> Vec<usize> {
+        self.standbys.borrow().iter().copied().collect()
+    }
+
+    /// The voters and the standbys.
+    pub fn members(&self) -> Vec<usize> {
+        Seats::from_iter([self.voters(), self.standbys()].concat()).into_iter().collect()
+    }
+
+    pub fn set_roles(&self, voters: &[usize], standbys: &[usize]) {
+        self.configurations.replace(vec![voters.iter().copied().collect()]);
+        self.standbys.replace(standbys.iter().copied().collect());
+        self.history.update_endpoints(self);
+    }
+
+    /// Whether a member's host has the previous release.
+    pub fn has_former_members(&self) -> bool {
+        self.members().iter().any(|seat| self.seats[*seat].is_former.get())
     }
 
     /// The member that claims to lead the newest term.
     pub async fn leader(&self) -> Option<usize> {
-        let claims = self.members().into_iter().map(|seat| async move {
+        let claims = self.voters().into_iter().map(|seat| async move {
             let status = request(seat, STATUS_TIMEOUT, async |client| client.status().await);
             let status = status.await.ok()?;
             (status.header?.member_id == status.leader).then_some((status.raft_term, seat))
@@ -287,17 +279,18 @@ impl Cluster {
         futures::future::join_all(claims).await.into_iter().flatten().max().map(|(_, seat)| seat)
     }
 
-    /// A random member; the leader at least half of the time.
+    /// A random voter; the leader at least half of the time.
     pub async fn victim(&self) -> usize {
         let leader = if self.chance(0.5) { self.leader().await } else { None };
-        leader.unwrap_or_else(|| self.pick(&self.members()))
+        leader.unwrap_or_else(|| self.pick(&self.voters()))
     }
 
     /// Executes a command, and judges the exits that it reports.
     pub fn execute(&self, command: Command) {
-        for Exit { host, code, output } in control::execute(command) {
-            if host == TOOL_HOST {
-                self.tool_result.replace(Some((code, output)));
+        for exit in control::execute(command) {
+            let Exit { host, code, .. } = exit;
+            if let Some(result) = self.commands.borrow_mut().get_mut(&host) {
+                *result = Some(exit);
                 continue;
             }
             let number = usize::from(host) - 1;
@@ -305,13 +298,8 @@ impl Cluster {
                 self.exited_pods.borrow_mut().insert(number);
                 continue;
             }
-            let Some(seat) = self.seats.get(number) else {
-                self.violation(format!("the second cluster has exited, with {code:?}"));
-                continue;
-            };
-            seat.is_running.set(false);
-            seat.exit_code.set(code);
-            let is_allowed = seat.may_exit.get() || seat.is_in_transition.get();
+            let seat = self.seats.get(number).inspect(|seat| seat.is_running.set(false));
+            let is_allowed = seat.is_some_and(|it| it.may_exit.get() || it.is_in_transition.get());
             match code {
                 Some(code @ (0 | 1)) if is_allowed => println!("m{host} has exited with {code}"),
                 _ => self.violation(format!("m{host} has exited without cause, with {code:?}")),
@@ -319,73 +307,55 @@ impl Cluster {
         }
     }
 
-    /// Starts a member with an empty data directory.
-    pub fn start_new_member(&self, seat: usize, members: &Seats, state: &str) {
-        self.seats[seat].has_served.set(false);
-        self.set_bootstrap_flags(seat, members, state);
-        self.restart(seat);
+    /// The value of `--initial-cluster` for these members.
+    pub fn peer_list<'a>(&self, members: impl IntoIterator<Item = &'a usize>) -> String {
+        let entry = |seat: &usize| format!("{}={}", name(*seat), self.peer_url(*seat));
+        members.into_iter().map(entry).collect::<Vec<_>>().join(",")
     }
 
     /// `state` is `--initial-cluster-state`.
-    pub fn set_bootstrap_flags(&self, seat: usize, members: &Seats, state: &str) {
-        let peers: Vec<_> = members
-            .iter()
-            .map(|seat| format!("{}={}", name(*seat), self.peer_url(*seat)))
-            .collect();
+    pub fn set_bootstrap_flags<'a>(
+        &self,
+        seat: usize,
+        members: impl IntoIterator<Item = &'a usize>,
+        state: &str,
+    ) {
         self.seats[seat].bootstrap_flags.replace(vec![
-            format!("--initial-cluster={}", peers.join(",")),
+            format!("--initial-cluster={}", self.peer_list(members)),
             format!("--initial-cluster-state={state}"),
         ]);
-    }
-
-    /// Runs a subcommand with the flags of a stopped member. It must succeed.
-    pub async fn run_command(&self, seat: usize, command: &[&str]) {
-        let state = &self.seats[seat];
-        let arguments = command.iter().map(ToString::to_string).chain(self.fixed_flags(seat));
-        state.is_running.set(true);
-        state.may_exit.set(true);
-        self.execute(Command::Start(
-            host(seat),
-            self.world.seats[seat].machine,
-            arguments.collect(),
-        ));
-        while state.is_running.get() {
-            tokio::time::sleep(SUPERVISION_INTERVAL).await;
-        }
-        if state.exit_code.get() != Some(0) {
-            self.violation(format!("{command:?} has failed at {}", name(seat)));
-        }
     }
 
     /// Starts a member unless it is running, and keeps it running.
     pub fn restart(&self, seat: usize) {
         let state = &self.seats[seat];
+        state.is_in_service.set(true);
         state.is_supervised.set(true);
         if state.is_running.get() {
             return;
         }
-        let mut drawn = draw_member_flags(&self.world, seat, &mut self.random.borrow_mut());
-        drawn.retain(|flag| !self.unknown_flags.iter().any(|unknown| flag.starts_with(unknown)));
+        let formats = self.formats.get();
+        let drawn = draw_member_flags(&self.world, seat, formats, &mut self.random.borrow_mut());
         let segments = format!("RUSD_TEST_SEGMENT_BYTES={}", self.pick(&SEGMENT_BYTES));
         let flags = if self.has_default_sizes.get() {
             self.fixed_flags(seat)
         } else {
             println!("start {} with {segments} {}", name(seat), drawn.join(" "));
-            [vec![segments], self.fixed_flags(seat), drawn].concat()
+            [vec![segments], drawn, self.fixed_flags(seat)].concat()
         };
         state.election_timeout.set(election_timeout(&flags));
         state.is_running.set(true);
+        state.started_at.set(Some(Instant::now()));
         state.is_paused.set(false);
         state.is_asleep.set(false);
         state.starts.set(state.starts.get() + 1);
         state.may_exit.set(is_fatal(state.disk.get()));
-        // In the previous release, a diverged member that lags never opens its client ports.
-        let is_diverged = state.differs.get() && state.is_in_transition.get();
-        let is_former = self.world.has_former_members && self.chance(0.5) && !is_diverged;
-        if is_former {
+        if state.is_former.get() {
             println!("{} runs the previous release", name(seat));
         }
-        let start = if is_former { Command::StartFormer } else { Command::Start };
+        requests::disconnect(seat);
+        let start = if state.is_former.get() { Command::StartFormer } else { Command::Start };
+        self.pairs.note_usage(&flags);
         self.execute(start(host(seat), self.world.seats[seat].machine, flags));
     }
 
@@ -402,30 +372,8 @@ impl Cluster {
         checks::recovery(self).await;
     }
 
-    /// Runs a command on the tool host. Returns its exit code and its output. Only one may run at
-    /// a time.
-    pub async fn run_tool(&self, arguments: Vec<String>) -> (Option<i32>, String) {
-        // An earlier one may have been abandoned.
-        self.execute(Command::Kill(TOOL_HOST));
-        self.tool_result.take();
-        self.execute(Command::Start(TOOL_HOST, Machine::default(), arguments));
-        loop {
-            tokio::time::sleep(RETRY_DELAY).await;
-            if let Some(result) = self.tool_result.take() {
-                return result;
-            }
-        }
-    }
-
-    /// Waits until the faults are over.
-    pub async fn faults_end(&self) {
-        while !self.are_faults_over.get() {
-            tokio::time::sleep(RETRY_DELAY).await;
-        }
-    }
-
     /// The flags of a member that don't change at each start.
-    fn fixed_flags(&self, seat: usize) -> Vec<String> {
+    pub fn fixed_flags(&self, seat: usize) -> Vec<String> {
         let own = vec![
             format!("--name={}", name(seat)),
             "--data-dir=data".into(),
@@ -440,11 +388,70 @@ impl Cluster {
         [own, security::member_flags(seat), bootstrap, shared].concat()
     }
 
-    /// Ends a process with [`Command::Kill`] or [`Command::PowerCut`]. It stays down.
+    /// Ends a process with [`Command::Kill`] or [`Command::PowerCut`], until the episode ends.
     pub fn stop(&self, seat: usize, command: fn(Host) -> Command) {
         self.execute(command(host(seat)));
         self.seats[seat].is_running.set(false);
         self.seats[seat].is_supervised.set(false);
+        requests::disconnect(seat);
+    }
+
+    /// The same for good, or until the operator starts it again.
+    pub fn retire(&self, seat: usize, command: fn(Host) -> Command) {
+        self.stop(seat, command);
+        self.seats[seat].is_in_service.set(false);
+    }
+
+    /// Sends SIGTERM, after which the member is started again. A process that has only just begun
+    /// has no handler for the signal yet, so it dies as if it were killed.
+    pub fn terminate(&self, seat: usize) {
+        let state = &self.seats[seat];
+        if state.started_at.get().is_some_and(|at| at.elapsed() < SUPERVISION_INTERVAL) {
+            self.stop(seat, Command::Kill);
+            return self.restart(seat);
+        }
+        state.may_exit.set(true);
+        self.execute(Command::Signal(host(seat), libc::SIGTERM));
+    }
+
+    pub fn correct_clocks(&self) {
+        (0..self.seats.len()).for_each(|seat| self.execute(Command::WallClock(host(seat), 0)));
+    }
+
+    pub fn reset_connections(&self, seat: usize) {
+        self.execute(Command::ResetConnections(host(seat)));
+        self.seats[seat].resets.update(|resets| resets + 1);
+    }
+
+    /// Sets the link from one seat to another; `None` is the healthy one. A severed link stays so.
+    pub fn set_link(&self, from: usize, to: usize, link: Option<Link>) {
+        let link = link.unwrap_or(self.world.links[from][to]);
+        let is_cut = link.is_cut || self.severed_links.borrow().contains(&(from, to));
+        self.execute(Command::Link(host(from), host(to), Link { is_cut, ..link }));
+    }
+
+    /// Cuts all links between two groups of seats, until [`Self::join_up`].
+    pub fn sever(&self, first: &[usize], second: &[usize]) {
+        println!("FAULT {} cannot reach {}", names(first), names(second));
+        for link in first.iter().flat_map(|a| second.iter().flat_map(|b| [(*a, *b), (*b, *a)])) {
+            self.severed_links.borrow_mut().insert(link);
+            self.set_link(link.0, link.1, None);
+        }
+    }
+
+    /// Heals the severed links.
+    pub fn join_up(&self) {
+        self.severed_links.take().into_iter().for_each(|(from, to)| self.set_link(from, to, None));
+    }
+
+    /// Opens or closes a firewall between a seat and all clients and proxies. Commands pass it.
+    pub fn admit_clients(&self, seat: usize, admits: bool) {
+        let latency = self.world.seats[seat].client_latency;
+        let link = Link { latency, is_cut: !admits, ..Link::default() };
+        for client in [0].into_iter().chain(crate::proxies::SEATS.map(host)) {
+            self.execute(Command::Link(client, host(seat), link));
+            self.execute(Command::Link(host(seat), client, link));
+        }
     }
 
     pub fn healthy_disk(&self, seat: usize) -> Disk {
@@ -458,9 +465,9 @@ impl Cluster {
         state.may_exit.set(state.may_exit.get() || is_fatal(disk));
     }
 
-    /// Notices exits, and restarts the supervised members. It never returns.
+    /// Notices exits, and restarts the supervised members. It returns after a violation.
     pub async fn supervise(&self) {
-        loop {
+        while !self.has_violations() {
             tokio::time::sleep(SUPERVISION_INTERVAL).await;
             self.execute(Command::Poll);
             for (seat, state) in self.seats.iter().enumerate() {
@@ -468,6 +475,7 @@ impl Cluster {
                     self.restart(seat);
                 }
             }
+            self.history.update_endpoints(self);
         }
     }
 }

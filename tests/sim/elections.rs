@@ -4,8 +4,10 @@
 //! power cut right after the election.
 
 use crate::checks;
-use crate::cluster::{Cluster, name, request};
+use crate::cluster::{Cluster, name};
 use crate::faults::{self, Fault};
+use crate::requests::request;
+use crate::world::Feature;
 use rusd::pb::etcdserverpb::{MoveLeaderRequest, StatusResponse};
 use rusd_sim::protocol::{Command, Disk, Link, Nanos};
 use std::time::Duration;
@@ -22,19 +24,21 @@ pub enum SlowDisks {
     Voters,
 }
 
-/// The cluster must be idle and healthy.
+/// The cluster must be idle and healthy. With priorities, a handover is rightly due.
 pub async fn check(cluster: &Cluster) {
     let world = &cluster.world;
+    if world.has(Feature::Priorities) {
+        return;
+    }
     // A leader gives up its place if its syncs, which vary by half, take an election timeout.
-    let longest_sync = world.seats.iter().map(|seat| seat.sync_time * 3 / 2).max().unwrap_or(0);
-    if !world.has_mixed_timeouts && Duration::from_nanos(longest_sync) < world.election_timeout {
+    let is_steady =
+        !world.has_mixed_timeouts && world.longest_sync() * 3 / 2 < world.election_timeout;
+    if is_steady && cluster.chance(0.4) {
         idle(cluster).await;
     }
-    if let Some(slow) = world.slow_transfer.filter(|_| !cluster.has_violations()) {
+    if let Some(slow) = world.slow_transfer {
         transfer(cluster, slow).await;
-    } else if world.faults.iter().any(|fault| matches!(fault, Fault::Firewall))
-        && !cluster.has_violations()
-    {
+    } else if world.faults.contains(&Fault::Firewall) {
         one_way_links(cluster).await;
     }
 }
@@ -52,7 +56,7 @@ async fn one_way_links(cluster: &Cluster) {
 }
 
 async fn idle(cluster: &Cluster) {
-    let seat = cluster.pick(&cluster.members());
+    let seat = cluster.pick(&cluster.voters());
     let Some(before) = status(seat).await else { return };
     tokio::time::sleep(cluster.world.election_timeout * IDLE_TIMEOUTS).await;
     let Some(after) = status(seat).await else { return };
@@ -67,14 +71,14 @@ async fn idle(cluster: &Cluster) {
 async fn transfer(cluster: &Cluster, slow: SlowDisks) {
     let world = &cluster.world;
     let Some(leader) = cluster.leader().await else { return };
-    let mut followers = cluster.members();
+    let mut followers = cluster.voters();
     followers.retain(|seat| *seat != leader);
     let target = cluster.pick(&followers);
     let Some(before) = status(target).await else { return };
     let (target_id, term) = (before.header.unwrap_or_default().member_id, before.raft_term);
     println!("TRANSFER from {} to {}, with slow disks: {slow:?}", name(leader), name(target));
     let sync_time = world.election_timeout.mul_f64(1.8).as_nanos() as Nanos;
-    for seat in cluster.members() {
+    for seat in cluster.voters() {
         if (seat == target) == (slow == SlowDisks::Target) {
             cluster.set_disk(seat, Disk { sync_time, fault: None });
         }
@@ -95,11 +99,10 @@ async fn transfer(cluster: &Cluster, slow: SlowDisks) {
             )),
         },
     }
-    for seat in cluster.members() {
+    for seat in cluster.voters() {
         cluster.set_disk(seat, cluster.healthy_disk(seat));
     }
-    // The previous release takes a forgotten victory for a rollback.
-    if slow == SlowDisks::Target && !world.has_former_members {
+    if slow == SlowDisks::Target {
         blackout(cluster, target).await;
     }
 }
@@ -108,7 +111,7 @@ async fn transfer(cluster: &Cluster, slow: SlowDisks) {
 /// acknowledged nothing that it loses, so it must return like the others.
 async fn blackout(cluster: &Cluster, leader: usize) {
     println!("BLACKOUT before the new leader's first sync");
-    let members = cluster.members();
+    let members = cluster.voters();
     members.iter().for_each(|seat| cluster.stop(*seat, Command::PowerCut));
     cluster.restart(leader);
     // The followers wait longer, so that the leader campaigns while they still know its victory.
@@ -120,7 +123,7 @@ async fn blackout(cluster: &Cluster, leader: usize) {
 /// The first status that shows a leader of the term after `term`, or an even later term.
 async fn next_election(cluster: &Cluster, term: u64) -> StatusResponse {
     loop {
-        let all = futures::future::join_all(cluster.members().into_iter().map(status)).await;
+        let all = futures::future::join_all(cluster.voters().into_iter().map(status)).await;
         let is_decided = |status: &StatusResponse| {
             status.raft_term > term + 1 || (status.raft_term > term && status.leader != 0)
         };

@@ -1,6 +1,9 @@
 //! The faults. An episode injects a few of them, and then heals all at once.
 
-use crate::cluster::{Cluster, Seats, host, name, names, request};
+use crate::cluster::{Cluster, Seats, host, name, names};
+use crate::requests::request;
+use crate::world::Feature;
+use crate::{names, proxies};
 use rusd::pb::etcdserverpb::{DefragmentRequest, MoveLeaderRequest};
 use rusd_sim::protocol::{Command, Disk, DiskFault, Host, Link, MILLISECOND};
 use std::time::Duration;
@@ -8,7 +11,7 @@ use std::time::Duration;
 /// How long an operator waits for a maintenance request before the episode goes on.
 const MAINTENANCE_TIMEOUT: Duration = Duration::from_millis(500);
 
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, PartialEq)]
 pub enum Fault {
     Kill,
     PowerCut,
@@ -33,15 +36,26 @@ pub enum Fault {
     Congestion,
     ResetConnections,
     SlowDisk,
-    Disk(DiskFault),
+    HungDisk,
+    SyncErrors,
+    WriteErrors,
+    FullDisk,
     ClockJump,
     /// A host boots with its clock hours off.
     WrongClockAtStart,
     MoveLeader,
     Defragment,
+    /// One of the faults in `names.rs`.
+    Dns,
+    /// The sites lose contact, in one direction or both.
+    SiteLink,
+    /// The store of the continuous backup is slow, and fails.
+    ObjectStore,
+    /// The proxies are killed, and started again.
+    ProxyCrash,
 }
 
-pub const FAULTS: &[Fault] = &[
+pub const ALL: &[Fault] = &[
     Fault::Kill,
     Fault::PowerCut,
     Fault::Blackout,
@@ -57,35 +71,74 @@ pub const FAULTS: &[Fault] = &[
     Fault::Congestion,
     Fault::ResetConnections,
     Fault::SlowDisk,
-    Fault::Disk(DiskFault::Hung),
-    Fault::Disk(DiskFault::SyncErrors),
-    Fault::Disk(DiskFault::WriteErrors),
-    Fault::Disk(DiskFault::Full),
+    Fault::HungDisk,
+    Fault::SyncErrors,
+    Fault::WriteErrors,
+    Fault::FullDisk,
     Fault::ClockJump,
     Fault::WrongClockAtStart,
     Fault::MoveLeader,
     Fault::Defragment,
+    Fault::Dns,
+    Fault::SiteLink,
+    Fault::ObjectStore,
+    Fault::ProxyCrash,
 ];
 
+impl Fault {
+    /// The feature without which it would hit nothing.
+    pub fn needs(self) -> Option<Feature> {
+        match self {
+            Self::Dns => Some(Feature::Names),
+            Self::SiteLink => Some(Feature::Standbys),
+            Self::ObjectStore => Some(Feature::ContinuousBackup),
+            Self::ProxyCrash => Some(Feature::Proxy),
+            _ => None,
+        }
+    }
+}
+
+/// The members that a fault may hit.
+fn targets(cluster: &Cluster) -> Vec<usize> {
+    cluster.members().into_iter().filter(|seat| cluster.seats[*seat].is_in_service.get()).collect()
+}
+
+/// Does nothing if the fault has nothing to hit at the moment.
 pub async fn inject(cluster: &Cluster, fault: Fault) {
-    let seat = cluster.victim().await;
+    let leader = if cluster.chance(0.4) { cluster.leader().await } else { None };
+    let (targets, second) = (targets(cluster), cluster.world.second_site());
+    let is_possible = match fault {
+        // A new cluster would wait for its names.
+        Fault::Dns => cluster.has_bootstrapped.get(),
+        Fault::ClockJump | Fault::WrongClockAtStart => !cluster.are_clocks_right.get(),
+        Fault::SiteLink => {
+            [true, false].iter().all(|site| targets.iter().any(|it| second.contains(it) == *site))
+        }
+        _ => true,
+    };
+    if targets.is_empty() || !is_possible {
+        return;
+    }
+    let seat = leader.filter(|it| targets.contains(it)).unwrap_or_else(|| cluster.pick(&targets));
+    cluster.pairs.begin_fault(cluster, fault);
     let state = &cluster.seats[seat];
     let cut = |link| Link { is_cut: true, ..link };
     let touches = |from, to| from == seat || to == seat;
     let is_outbound = cluster.chance(0.5);
     let one_way = |from, to| seat == if is_outbound { from } else { to };
+    let break_disk = |fault| {
+        cluster.set_disk(seat, Disk { fault: Some(fault), ..cluster.healthy_disk(seat) });
+    };
     match fault {
         Fault::Blackout | Fault::Split | Fault::PartialPartition => println!("FAULT {fault:?}"),
+        _ if fault.needs().is_some() => println!("FAULT {fault:?}"),
         _ => println!("FAULT {fault:?} at {}", name(seat)),
     }
     match fault {
         Fault::Kill => crash(cluster, &[seat], Command::Kill).await,
         Fault::PowerCut => crash(cluster, &[seat], Command::PowerCut).await,
-        Fault::Blackout => crash(cluster, &cluster.members(), Command::PowerCut).await,
-        Fault::Restart => {
-            state.may_exit.set(true);
-            cluster.execute(Command::Signal(host(seat), libc::SIGTERM));
-        }
+        Fault::Blackout => crash(cluster, &targets, Command::PowerCut).await,
+        Fault::Restart => cluster.terminate(seat),
         Fault::Pause => pause(cluster, seat),
         Fault::Sleep => {
             pause(cluster, seat);
@@ -99,8 +152,8 @@ pub async fn inject(cluster: &Cluster, fault: Fault) {
             break_links(cluster, |from, to| side.contains(&from) != side.contains(&to), cut);
         }
         Fault::PartialPartition => {
-            for _ in 0..cluster.between(1..=cluster.members().len()) {
-                let pair = [cluster.pick(&cluster.members()), cluster.pick(&cluster.members())];
+            for _ in 0..cluster.between(1..=targets.len()) {
+                let pair = [cluster.pick(&targets), cluster.pick(&targets)];
                 break_links(cluster, |from, to| pair == [from, to] || pair == [to, from], cut);
             }
         }
@@ -114,14 +167,15 @@ pub async fn inject(cluster: &Cluster, fault: Fault) {
             let jitter = cluster.world.election_timeout.as_nanos() as u64 * cluster.between(1..4);
             break_links(cluster, touches, |link| Link { jitter, bytes_per_sec: 20_000, ..link });
         }
-        Fault::ResetConnections => cluster.execute(Command::ResetConnections(host(seat))),
+        Fault::ResetConnections => cluster.reset_connections(seat),
         Fault::SlowDisk => {
             let sync_time = cluster.pick(&[300, 1500, 8000]) * MILLISECOND;
             cluster.set_disk(seat, Disk { sync_time, fault: None });
         }
-        Fault::Disk(fault) => {
-            cluster.set_disk(seat, Disk { fault: Some(fault), ..cluster.healthy_disk(seat) });
-        }
+        Fault::HungDisk => break_disk(DiskFault::Hung),
+        Fault::SyncErrors => break_disk(DiskFault::SyncErrors),
+        Fault::WriteErrors => break_disk(DiskFault::WriteErrors),
+        Fault::FullDisk => break_disk(DiskFault::Full),
         Fault::ClockJump => {
             let error_secs = cluster.pick(&[-86_400, -60, -2, 0, 2, 60, 86_400]);
             cluster.execute(Command::WallClock(host(seat), error_secs));
@@ -137,7 +191,22 @@ pub async fn inject(cluster: &Cluster, fault: Fault) {
             });
             println!("defragmentation: {:?}", done.await);
         }
+        Fault::Dns => names::inject(cluster, if is_outbound { targets } else { vec![seat] }),
+        Fault::SiteLink => {
+            let sites = cluster.pick(&[&[true, false][..], &[true, false], &[true], &[false]]);
+            let crosses = |from, to| {
+                second.contains(&from) != second.contains(&to)
+                    && sites.contains(&second.contains(&from))
+            };
+            break_links(cluster, crosses, cut);
+        }
+        Fault::ObjectStore => set_store_fault_rate(cluster, cluster.pick(&[0.2, 0.6, 1.0])),
+        Fault::ProxyCrash => proxies::restart(cluster),
     }
+}
+
+fn set_store_fault_rate(cluster: &Cluster, rate: f64) {
+    cluster.backup.iter().for_each(|backup| backup.store.set_fault_rate(rate));
 }
 
 /// Pauses a process until [`heal`].
@@ -151,8 +220,8 @@ async fn crash(cluster: &Cluster, seats: &[usize], command: fn(Host) -> Command)
     seats.iter().for_each(|seat| cluster.stop(*seat, command));
     if cluster.chance(0.5) {
         cluster.pause(1).await;
-        let members = cluster.members();
-        seats.iter().filter(|seat| members.contains(seat)).for_each(|seat| cluster.restart(*seat));
+        let targets = targets(cluster);
+        seats.iter().filter(|seat| targets.contains(seat)).for_each(|seat| cluster.restart(*seat));
     }
 }
 
@@ -162,25 +231,27 @@ pub fn break_links(
     is_affected: impl Fn(usize, usize) -> bool,
     change: impl Fn(Link) -> Link,
 ) {
-    let mut broken = Vec::new();
+    let (members, mut broken) = (cluster.members(), Vec::new());
     for (from, links) in cluster.world.links.iter().enumerate() {
         for (to, link) in links.iter().enumerate() {
             if from != to && is_affected(from, to) {
-                cluster.execute(Command::Link(host(from), host(to), change(*link)));
+                cluster.set_link(from, to, Some(change(*link)));
                 cluster.broken_links.borrow_mut().insert((from, to));
                 let mut cut_links = cluster.cut_links.borrow_mut();
                 cut_links.remove(&(from, to));
                 cut_links.extend(change(*link).is_cut.then_some((from, to)));
-                broken.push(format!("{}>{}", name(from), name(to)));
+                if members.contains(&from) && members.contains(&to) {
+                    broken.push(format!("{}>{}", name(from), name(to)));
+                }
             }
         }
     }
     println!("links: {}", broken.join(" "));
 }
 
-/// Transfers leadership to a random member.
+/// Transfers leadership to a random voter.
 pub async fn move_leader(cluster: &Cluster) -> Result<(), String> {
-    let target = cluster.pick(&cluster.members());
+    let target = cluster.pick(&cluster.voters());
     let status = request(target, MAINTENANCE_TIMEOUT, async |client| client.status().await).await?;
     let target_id = status.header.map_or(0, |header| header.member_id);
     let leader = cluster.leader().await.ok_or("no leader")?;
@@ -193,9 +264,12 @@ pub async fn move_leader(cluster: &Cluster) -> Result<(), String> {
 /// Ends all faults except wrong clocks, and starts the members that are down.
 pub fn heal(cluster: &Cluster) {
     println!("HEAL");
+    cluster.pairs.end_faults();
+    set_store_fault_rate(cluster, 0.0);
+    names::publish(cluster);
     cluster.cut_links.take();
     for (from, to) in cluster.broken_links.take() {
-        cluster.execute(Command::Link(host(from), host(to), cluster.world.links[from][to]));
+        cluster.set_link(from, to, None);
     }
     for (seat, state) in cluster.seats.iter().enumerate() {
         if state.disk.get() != cluster.healthy_disk(seat) {
@@ -208,5 +282,5 @@ pub fn heal(cluster: &Cluster) {
             cluster.execute(Command::Pause(host(seat), false));
         }
     }
-    cluster.members().into_iter().for_each(|seat| cluster.restart(seat));
+    targets(cluster).into_iter().for_each(|seat| cluster.restart(seat));
 }

@@ -2,11 +2,13 @@
 //! leader still does for the short lease must not shorten the long one. That takes a fault while a
 //! grant is in flight, so these clients run only around the moments at which faults begin.
 
-use crate::checks::{REQUEST_TIMEOUT, RETRY_DELAY};
-use crate::cluster::{Cluster, request};
+use crate::cluster::Cluster;
 use crate::faults;
+use crate::requests::{REQUEST_TIMEOUT, RETRY_DELAY, request, until_ok};
 use futures::future::join_all;
-use rusd::pb::etcdserverpb::{LeaseGrantRequest, LeaseRevokeRequest, LeaseTimeToLiveRequest};
+use rusd::pb::etcdserverpb::{
+    LeaseGrantRequest, LeaseLeasesRequest, LeaseRevokeRequest, LeaseTimeToLiveRequest,
+};
 use std::cell::{Cell, RefCell};
 use std::time::{Duration, Instant};
 use tokio::sync::Semaphore;
@@ -35,6 +37,7 @@ pub struct ReusedLeases {
 
 struct LongGrant {
     id: i64,
+    era: usize,
     requested: Instant,
     is_acknowledged: bool,
 }
@@ -42,7 +45,7 @@ struct LongGrant {
 impl ReusedLeases {
     /// Runs `fault`, often while the clients are at work.
     pub async fn around(&self, cluster: &Cluster, fault: impl Future<Output = ()>) {
-        if cluster.world.load.tenants == 0 || cluster.chance(0.5) {
+        if cluster.world.load.tenants == 0 || cluster.chance(0.8) {
             return fault.await;
         }
         self.reuse_during(cluster, FAULT_CLIENTS, fault).await;
@@ -90,7 +93,7 @@ impl ReusedLeases {
     async fn reuse(&self, cluster: &Cluster, responses: &Semaphore) -> Result<(), String> {
         let id = FIRST_ID + self.used_ids.replace(self.used_ids.get() + 1);
         let grant = |ttl| {
-            request(cluster.pick(&cluster.members()), CLIENT_TIMEOUT, async move |mut client| {
+            request(cluster.pick(&cluster.voters()), CLIENT_TIMEOUT, async move |mut client| {
                 client.lease.lease_grant(LeaseGrantRequest { ttl, id }).await.map(drop)
             })
         };
@@ -98,10 +101,10 @@ impl ReusedLeases {
         responses.add_permits(1);
         revoke(cluster, id, CLIENT_TIMEOUT).await?;
         responses.add_permits(1);
-        let requested = Instant::now();
+        let (requested, era) = (Instant::now(), cluster.history.era());
         let granted = grant(LONG_TTL_SECS).await;
         let is_acknowledged = granted.is_ok();
-        self.grants.borrow_mut().push(LongGrant { id, requested, is_acknowledged });
+        self.grants.borrow_mut().push(LongGrant { id, era, requested, is_acknowledged });
         responses.add_permits(1);
         granted
     }
@@ -109,9 +112,9 @@ impl ReusedLeases {
     /// Demands that the long leases have the rest of their TTL, and revokes them. The cluster must
     /// have recovered.
     pub async fn verify(&self, cluster: &Cluster) {
-        let verify = async |LongGrant { id, requested, is_acknowledged }| {
+        let verify = async |LongGrant { id, era, requested, is_acknowledged }| {
             let ttl = loop {
-                let seat = cluster.pick(&cluster.members());
+                let seat = cluster.pick(&cluster.voters());
                 let response = request(seat, REQUEST_TIMEOUT, async |mut client| {
                     client
                         .lease
@@ -125,7 +128,7 @@ impl ReusedLeases {
             };
             // Both figures are rounded down.
             let promised = LONG_TTL_SECS - requested.elapsed().as_secs() as i64 - 1;
-            if is_acknowledged && ttl < promised {
+            if is_acknowledged && era == cluster.history.era() && ttl < promised {
                 cluster.violation(format!("the reused lease {id} has {ttl} of {promised} s left"));
             }
             while revoke(cluster, id, REQUEST_TIMEOUT).await.is_err() {
@@ -141,9 +144,29 @@ impl ReusedLeases {
     }
 }
 
+/// Revokes the leases of the scenario and its actors that `is_chosen` accepts. They outlast any
+/// run, and a lost history may have brought some back. The recorded clients' short ones must
+/// expire.
+pub async fn revoke_long(cluster: &Cluster, is_chosen: impl Fn(i64) -> bool) {
+    let all = until_ok(cluster, async |mut client| {
+        client.get("other/alive").await?;
+        client.lease.lease_leases(LeaseLeasesRequest {}).await
+    });
+    let ids = all.await.into_inner().leases.into_iter().map(|lease| lease.id);
+    join_all(ids.filter(|id| is_chosen(*id)).map(async |id| {
+        let question = LeaseTimeToLiveRequest { id, keys: false };
+        let lease = until_ok(cluster, async |mut it| it.lease.lease_time_to_live(question).await);
+        let is_long = lease.await.get_ref().granted_ttl > 10 * SHORT_TTL_SECS;
+        while is_long && revoke(cluster, id, REQUEST_TIMEOUT).await.is_err() {
+            tokio::time::sleep(RETRY_DELAY).await;
+        }
+    }))
+    .await;
+}
+
 /// Also succeeds if there is no such lease.
 pub async fn revoke(cluster: &Cluster, id: i64, timeout: Duration) -> Result<(), String> {
-    request(cluster.pick(&cluster.members()), timeout, async |mut client| {
+    request(cluster.pick(&cluster.voters()), timeout, async |mut client| {
         match client.lease.lease_revoke(LeaseRevokeRequest { id }).await {
             Err(status) if status.code() != tonic::Code::NotFound => Err(status),
             _ => Ok(()),

@@ -2,45 +2,55 @@
 //! binary, on the simulated operating system of `crates/sim/`.
 //!
 //! ```text
-//! runner       outside the simulation: runs seeds, compares replays, counts rare paths
-//! scenario     inside: clients, episodes of faults, the final checks
-//! world        what a seed chooses: members, links, disks, flags, load, kinds of faults
-//! cluster      the members' processes, and which of them may exit
-//! second_cluster  one more member, to copy from and to
+//! runner       outside the simulation: runs seeds, and compares replays
+//! coverage     what a batch has reached: pairs, rare paths, flags, and `commands` of the log
+//! scenario     inside: the life of a deployment, and the final checks
+//! world        what a seed chooses: features, members, links, disks, faults, operations
+//! cluster      the members' processes and roles; `requests` to them; `proxies` before them
 //! security     certificates and users
-//! actors/      one file for each workload that only some seeds have. A new feature begins here.
-//! commands     which kinds of log commands a run has applied
-//! faults       injecting and healing
-//! names        DNS: stale and swapped records, silent name servers, addresses that drop packets
-//! damage       damaged files, reads and messages; reported health
-//! membership   an operator who adds, removes and replaces members
+//! history      the recorded clients, across all incarnations of the cluster
+//! episodes     a few `faults` at a time. Those of DNS are in `names`.
+//! sleepers, transfers   episodes that steer into a rare situation
+//! operations/  what an operator does. A new command begins here.
+//! operator     runs a command, and checks what holds for all commands
+//! actors/      workloads with a property of their own. Some keep a `ledger` of their writes.
+//! pairs        which features, operations and faults have met
 //! leases       long leases with reused ids, across faults and leader transfers
-//! transfers    a snapshot transfer that is interrupted
 //! elections    before the first fault: no election without cause, and one for a transfer
-//! checks       progress, recovery, one leader in a term, equal hashes
+//! checks       progress, recovery, roles, one leader in a term, equal hashes
 //! service      after the last fault: full service, no alarm, and the loss of a member
-//! balancer     a client like etcd's, which must leave a member that cannot serve
-//! status       what `rusd status` says, against what is true
+//! routes       the same for clients of both sites and of the proxies, by etcd's `balancer`
+//! status       what `rusd status` says and advises, against what is true
 //! backup       continuous backup to `object_store`, a faulty S3, and restores from it
+//! audit        the audit log
 //! ```
 
 mod actors;
+mod audit;
 mod backup;
 mod balancer;
 mod checks;
 mod cluster;
 mod commands;
-mod damage;
+mod coverage;
 mod elections;
+mod episodes;
 mod faults;
+mod history;
 mod leases;
-mod membership;
+mod ledger;
 mod names;
+mod operations;
+mod operator;
+mod pairs;
+mod proxies;
+mod requests;
+mod routes;
 mod runner;
 mod scenario;
-mod second_cluster;
 mod security;
 mod service;
+mod sleepers;
 mod status;
 mod transfers;
 mod world;
@@ -53,8 +63,8 @@ const SCENARIO_FLAG: &str = "--scenario";
 fn main() -> ExitCode {
     let arguments: Vec<String> = std::env::args().skip(1).collect();
     let has_passed = match arguments.as_slice() {
-        [flag, seed, unknown_flags, actor, former] if flag == SCENARIO_FLAG => {
-            scenario::run(seed.parse().expect("a seed"), unknown_flags, actor, !former.is_empty())
+        [flag, seed, focus, former] if flag == SCENARIO_FLAG => {
+            scenario::run(seed.parse().expect("a seed"), focus, !former.is_empty())
         }
         _ => runner::run(&arguments),
     };

@@ -1,7 +1,6 @@
-//! Episodes in which DNS fails. A record matters only to a new connection, so each episode also
-//! ends some connections.
+//! The faults of DNS. A record matters only to a new connection, so each fault also ends some
+//! connections.
 
-use crate::checks;
 use crate::cluster::{Cluster, host, name};
 use rusd_sim::protocol::{Command, Host, Link, NAME_SERVERS, Names};
 
@@ -11,7 +10,7 @@ const SILENT_HOST: Host = 200;
 const EMPTY_HOST: Host = 201;
 
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub enum NameFault {
+enum NameFault {
     /// Each name leads to another member.
     Swapped,
     /// The names lead to addresses that no member has any more.
@@ -37,27 +36,27 @@ fn with_records(cluster: &Cluster, hosts: impl Fn(usize) -> Vec<Host>) -> Names 
 
 /// Sets the right records.
 pub fn publish(cluster: &Cluster) {
+    cluster.is_dns_broken.set(false);
+    cluster.execute(Command::Names(with_records(cluster, |seat| vec![host(seat)])));
+}
+
+/// Breaks DNS until [`publish`], and makes these members dial again.
+pub fn inject(cluster: &Cluster, affected: Vec<usize>) {
+    use NameFault::*;
+    let faults =
+        [Swapped, Swapped, Stale, Silent, Slow, DroppingAddress, ExtraAddress, ExtraAddress];
+    let fault = cluster.pick(&faults);
+    // With the others, the right address is among the answers, so they may last for ever.
+    cluster.is_dns_broken.update(|is| is || matches!(fault, Swapped | Stale | Silent));
+    let members = cluster.members();
+    let next = |seat| host(*members.iter().find(|other| **other > seat).unwrap_or(&members[0]));
     for seat in 0..cluster.seats.len() {
         let dropping = Link { is_cut: true, ..Link::default() };
         cluster.execute(Command::Link(host(seat), SILENT_HOST, dropping));
     }
-    cluster.execute(Command::Names(with_records(cluster, |seat| vec![host(seat)])));
-}
-
-pub async fn episode(cluster: &Cluster) {
-    use NameFault::*;
-    let faults = [Swapped, Swapped, Stale, Silent, Slow, DroppingAddress, ExtraAddress];
-    episode_of(cluster, cluster.pick(&faults)).await;
-}
-
-pub async fn episode_of(cluster: &Cluster, fault: NameFault) {
-    use NameFault::*;
-    checks::recovery(cluster).await;
-    let members = cluster.members();
-    let next = |seat| host(*members.iter().find(|other| **other > seat).unwrap_or(&members[0]));
     let right = with_records(cluster, |seat| vec![host(seat)]);
     let gone = cluster.pick(&[SILENT_HOST, EMPTY_HOST]);
-    println!("FAULT DNS {fault:?}");
+    println!("DNS: {fault:?}");
     cluster.execute(Command::Names(match fault {
         Swapped => with_records(cluster, |seat| vec![next(seat)]),
         Stale => with_records(cluster, |_| vec![gone]),
@@ -66,24 +65,12 @@ pub async fn episode_of(cluster: &Cluster, fault: NameFault) {
         DroppingAddress => with_records(cluster, |seat| vec![SILENT_HOST, host(seat)]),
         ExtraAddress => with_records(cluster, |seat| vec![next(seat), host(seat)]),
     }));
-    let affected = if cluster.chance(0.5) { members.clone() } else { vec![cluster.victim().await] };
     for seat in affected {
         if cluster.chance(0.5) {
-            cluster.execute(Command::ResetConnections(host(seat)));
+            cluster.reset_connections(seat);
         } else {
             cluster.stop(seat, Command::Kill);
             cluster.restart(seat);
         }
     }
-    cluster.pause(12).await;
-    // The right address is among the answers, so these may last for ever. But the previous release
-    // does not try the next address after a failed TLS handshake.
-    let has_former_tls = cluster.world.has_former_members && cluster.world.tokens.is_some();
-    if matches!(fault, Slow | DroppingAddress) || (matches!(fault, ExtraAddress) && !has_former_tls)
-    {
-        checks::recovery(cluster).await;
-    }
-    println!("HEAL DNS");
-    publish(cluster);
-    checks::recovery(cluster).await;
 }

@@ -6,95 +6,24 @@
 //! | `SEED` | that seed, and its timeline is printed |
 //! | `SIM_SEEDS` or `SIM_MINUTES` | a batch on all cores, from `SEED` or a random seed on |
 //! | `SIM_REPLAY=1` | each seed twice, and the traces must be equal |
-//! | `SIM_ACTOR` | only that actor, or `none`, in every world that suits it |
+//! | `SIM_FOCUS` | only these features, operations and actors, or `none` |
 //! | `SIM_FORMER` | this binary of the previous release as some members, in some seeds |
 //! | `SIM_STOP=1` | a batch that ends at its first failure |
 
-use crate::scenario::HISTORY_FILE;
-use crate::{SCENARIO_FLAG, commands};
+use crate::coverage::Coverage;
+use crate::history::HISTORY_FILE;
+use crate::world::FEATURES;
+use crate::{SCENARIO_FLAG, actors, commands, operations};
 use rusd_sim::protocol::SECOND;
 use rusd_sim::{Setup, Trace};
 use rusd_testkit::env_number;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
-use std::process::Command;
-use std::sync::{LazyLock, Mutex};
+use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
 /// The seeds of `cargo test`. Their worlds are small.
 const FIXED_SEEDS: [u64; 4] = [13, 1003, 1010, 1015];
-/// A batch of at least this many seeds fails if it misses one of the rare paths.
-const COVERAGE_SEEDS_MIN: usize = 300;
-/// The same for the kinds of log commands.
-const COMMAND_SEEDS_MIN: usize = 150;
-
-/// The flags that are left out for a server that lacks them.
-const OPTIONAL_FLAGS: [&str; 3] = ["--rusd-repair", "--rusd-compression", "--rusd-storage-format"];
-
-/// The rare paths, each with a phrase of the timeline that shows it.
-const RARE_PATHS: &[(&str, &str)] = &[
-    ("access ended under a writing user", "a user has written until its access ended"),
-    ("certificates renewed", "the certificates were renewed in time"),
-    ("certificates expired", "the certificates have expired"),
-    ("watch across a client's outage", "the watch has survived"),
-    ("waiter behind a cut link", "the waiter has left at its deadline"),
-    ("refusal by a limit", "limits have refused"),
-    ("quota reached", "the quota is reached"),
-    ("revision raised", "the revision is raised"),
-    ("copy over a narrow link", "the copier's link is narrow"),
-    ("copy ended", "a copy has ended"),
-    ("copy stopped by a lost history", "has noticed a lost history"),
-    ("crowd of writers", "a crowd has made 500 writes"),
-    ("majority accepted", "has accepted the majority's state"),
-    ("damage during a change", "a member is damaged during a change"),
-    ("scheduled backup restored", "a scheduled backup was restored"),
-    ("previous release as a member", "runs the previous release"),
-    ("TLS and users", "tokens: Some("),
-    ("peer port reported", "peer_port_unreachable"),
-    ("write during a fault", "progress during the fault"),
-    ("membership change", "the change is complete"),
-    ("new cluster forced", "CHANGE ForceNewCluster"),
-    ("new voter needed for the quorum", "fails before"),
-    ("transfer on slow disks", "the target has won its election"),
-    ("blackout after an election", "before the new leader's first sync"),
-    ("lease id reused", " reused leases"),
-    ("lock acquired by a retry", "acquired by a retry"),
-    ("waiter without a lease refused", "refused a waiter without a lease"),
-    ("restore", "CHANGE Restore"),
-    ("continuous backup restored", "backup restored"),
-    ("upload retried", "continuous backup failed, and is retried"),
-    ("proposal resubmitted", "resubmitting a proposal"),
-    ("peer cannot be dialed", "using its open connections instead"),
-    ("leader fails pings", "sends heartbeats but does not respond to pings"),
-    ("snapshot installed", "snapshot installed"),
-    ("leader without a quorum", "stepped down to follower since quorum is not active"),
-    ("read retried", "waiting for ReadIndex response took too long"),
-    ("state repaired", "repaired the state"),
-    ("member rejoined", "rejoining the cluster under a new ID"),
-    ("storage failure", "storage failed"),
-    ("journal failure", "journal write failed"),
-    ("NOSPACE alarm", "no space for further writes"),
-    ("storage format converted", "storage format converted"),
-    ("delta logged", "the Raft log holds compare-and-swap deltas"),
-    ("deltas purged", "purged all deltas from the Raft log"),
-    ("defragmentation", "] defragmented"),
-    ("journal replayed", "replaying the journal"),
-    ("snapshot transfer failed", "failed to send database snapshot"),
-    ("snapshot transfer resumed", "snapshot transfer resumed"),
-    ("fast failover", "leader is down (peer port closed)"),
-    ("leader leaves a slow disk", "this leader's disk is sick"),
-    ("pending voter promoted", "promoted a pending voter"),
-    ("lease checkpoint of unknown outcome", "lease checkpoint failed"),
-    ("wrong member reached", "the call was meant for another member"),
-    ("slow DNS lookup", "slow DNS lookup"),
-    ("client turned away", "has turned a client away"),
-    ("election waits for all voters", "waits by design"),
-    ("link reported down", "link_down"),
-    ("overload before recovery", "overloaded: refusing"),
-    ("an hour of full service", "is due for an hour"),
-    ("wiped member fenced", "has already been bootstrapped"),
-    ("rolled-back member fenced", "has lost entries that it had acknowledged"),
-];
 
 /// Phrases that fail a run, the most important first.
 const FAILURES: [&str; 6] = [
@@ -114,10 +43,7 @@ struct Totals {
     seeds: usize,
     simulated_secs: u64,
     failed: Vec<u64>,
-    /// In how many seeds each rare path was reached.
-    reached: BTreeMap<&'static str, usize>,
-    /// In how many seeds each kind of log command was seen to be applied.
-    applied: BTreeMap<&'static str, usize>,
+    coverage: Coverage,
 }
 
 /// Returns whether all seeds have passed. `arguments` are those of `cargo test`.
@@ -127,6 +53,7 @@ pub fn run(arguments: &[String]) -> bool {
     if is_filtered_out || arguments.iter().any(|flag| flag == "--list" || flag == "--ignored") {
         return true;
     }
+    check_focus();
     let is_repeatable = rusd_sim::is_repeatable();
     if !is_repeatable {
         rusd_testkit::skipped("replays of simulations", "they need personality(ADDR_NO_RANDOMIZE)");
@@ -166,14 +93,7 @@ fn batch(seeds: impl Iterator<Item = u64> + Send, time: Duration, replays: bool)
             totals.seeds += 1;
             totals.simulated_secs += trace.duration / SECOND;
             totals.failed.extend(failure.map(|_| seed));
-            for command in commands::all() {
-                *totals.applied.entry(command).or_default() +=
-                    usize::from(applied.contains(command));
-            }
-            for (path, phrase) in RARE_PATHS {
-                *totals.reached.entry(path).or_default() +=
-                    usize::from(trace.timeline.contains(phrase));
-            }
+            totals.coverage.add(&trace.timeline, &applied);
         }
     };
     std::thread::scope(|scope| {
@@ -181,26 +101,12 @@ fn batch(seeds: impl Iterator<Item = u64> + Send, time: Duration, replays: bool)
             scope.spawn(move || work(core));
         }
     });
-    let Totals { seeds, simulated_secs, failed, reached, applied } =
-        totals.into_inner().expect("no panic");
-    println!("\nseeds that reached each rare path:");
-    reached.iter().for_each(|(path, count)| println!("{count:>7} {path}"));
-    println!("\nseeds whose logs show each command:");
-    applied.iter().for_each(|(command, count)| println!("{count:>7} {command}"));
-    let mut is_covered = true;
-    let is_whole = std::env::var("SIM_ACTOR").unwrap_or_default().is_empty();
-    for (counts, seeds_min) in [(&reached, COVERAGE_SEEDS_MIN), (&applied, COMMAND_SEEDS_MIN)] {
-        for (name, _) in
-            counts.iter().filter(|(_, count)| is_whole && seeds >= seeds_min && **count == 0)
-        {
-            println!("FAILED: no seed has reached {name:?}");
-            is_covered = false;
-        }
-    }
-    let cpu_secs = cpu_secs();
+    let Totals { seeds, simulated_secs, failed, coverage } = totals.into_inner().expect("no panic");
+    let is_covered = coverage.report(!variable("SIM_FOCUS").is_empty(), former().is_some());
+    let (cpu_secs, injections) = (cpu_secs(), coverage.injections);
     println!(
-        "{seeds} seeds{}, {simulated_secs} simulated seconds in {cpu_secs:.0} CPU seconds; \
-         failed: {failed:?}",
+        "\n{seeds} seeds{}, {simulated_secs} simulated seconds, {injections} faults and operations \
+         in {cpu_secs:.0} CPU seconds; failed: {failed:?}",
         if replays { ", each run twice" } else { "" }
     );
     failed.is_empty() && is_covered
@@ -221,7 +127,7 @@ type Applied = BTreeSet<&'static str>;
 /// Returns the trace of a seed, its commands, and why it has failed. The files of a failure are
 /// kept.
 fn run_seed(seed: u64, replays: bool, prints_timeline: bool) -> (Trace, Applied, Option<String>) {
-    let (trace, applied, history) = simulate(seed, prints_timeline);
+    let (trace, applied, history) = simulate(seed, replays, prints_timeline);
     let first_line = |phrase| {
         trace.timeline.lines().find(|line| line.contains(phrase) && !line.contains(CAUGHT_PANIC))
     };
@@ -232,13 +138,13 @@ fn run_seed(seed: u64, replays: bool, prints_timeline: bool) -> (Trace, Applied,
     let mut files = vec![("timeline.txt", trace.timeline.clone())];
     files.extend(history.map(|history| (HISTORY_FILE, history)));
     if let Some((replay, ..)) =
-        replays.then(|| simulate(seed, false)).filter(|(replay, ..)| *replay != trace)
+        replays.then(|| simulate(seed, true, false)).filter(|(replay, ..)| *replay != trace)
     {
         failure = Some(format!("the replay differs{}", trace.first_difference(&replay)));
         files.push(("replay.txt", replay.timeline));
     }
     let Some(failure) = failure else { return (trace, applied, None) };
-    let kept = Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("target/sim/{seed}"));
+    let kept = Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("target/seeds/{seed}"));
     std::fs::create_dir_all(&kept).expect("the target directory is writable");
     for (name, text) in files {
         std::fs::write(kept.join(name), text).expect("the target directory is writable");
@@ -251,7 +157,11 @@ fn run_seed(seed: u64, replays: bool, prints_timeline: bool) -> (Trace, Applied,
 }
 
 /// Returns the trace, the commands, and the clients' history if the scenario has left one.
-fn simulate(seed: u64, prints_timeline: bool) -> (Trace, Applied, Option<String>) {
+fn simulate(
+    seed: u64,
+    keeps_steps: bool,
+    prints_timeline: bool,
+) -> (Trace, Applied, Option<String>) {
     let mut directory = tempfile::Builder::new();
     directory.prefix("rusd-sim-");
     let directory = directory.tempdir_in("/dev/shm").or_else(|_| directory.tempdir());
@@ -259,16 +169,10 @@ fn simulate(seed: u64, prints_timeline: bool) -> (Trace, Applied, Option<String>
     let this = std::env::current_exe().expect("this program has a path");
     let preload = this.with_file_name("librusd_sim_preload.so");
     assert!(preload.exists(), "cargo has not built {}", preload.display());
-    let variable = |name| std::env::var(name).unwrap_or_default();
-    let former = Some(PathBuf::from(variable("SIM_FORMER"))).filter(|path| path != Path::new(""));
+    let former = former();
     let has_former = if former.is_some() { "former" } else { "" };
-    let arguments = [
-        SCENARIO_FLAG.into(),
-        seed.to_string(),
-        unknown_flags(),
-        variable("SIM_ACTOR"),
-        has_former.into(),
-    ];
+    let arguments =
+        [SCENARIO_FLAG.into(), seed.to_string(), variable("SIM_FOCUS"), has_former.into()];
     let trace = rusd_sim::run(&Setup {
         seed,
         preload: &preload,
@@ -276,24 +180,31 @@ fn simulate(seed: u64, prints_timeline: bool) -> (Trace, Applied, Option<String>
         former: former.as_deref(),
         program: &rusd_testkit::preloadable_rusd(),
         directory: directory.path(),
+        keeps_steps,
         prints_timeline,
     });
     let history = std::fs::read_to_string(directory.path().join("0").join(HISTORY_FILE)).ok();
     (trace, commands::applied(directory.path()), history)
 }
 
-/// The optional flags that the server lacks, as an earlier release does, separated by commas.
-fn unknown_flags() -> String {
-    static HELP: LazyLock<String> = LazyLock::new(|| {
-        let output = Command::new(rusd_testkit::preloadable_rusd()).arg("--help").output();
-        String::from_utf8_lossy(&output.expect("the server is built").stdout).into_owned()
-    });
-    OPTIONAL_FLAGS
-        .into_iter()
-        .chain([crate::backup::FLAG])
-        .filter(|flag| !HELP.contains(flag))
-        .collect::<Vec<_>>()
-        .join(",")
+fn variable(name: &str) -> String {
+    std::env::var(name).unwrap_or_default()
+}
+
+/// The binary of the previous release.
+fn former() -> Option<PathBuf> {
+    Some(variable("SIM_FORMER")).filter(|path| !path.is_empty()).map(PathBuf::from)
+}
+
+/// Panics if the focus has a name that means nothing.
+fn check_focus() {
+    let features = FEATURES.iter().map(|(feature, _)| format!("{feature:?}"));
+    let operations = operations::ALL.iter().map(|(operation, _)| format!("{operation:?}"));
+    let others = actors::loner_names().chain(["none"]).map(String::from);
+    let known = Vec::from_iter(features.chain(operations).chain(others));
+    for name in variable("SIM_FOCUS").split_terminator(',') {
+        assert!(known.iter().any(|it| it == name), "FOCUS has {name}, which is none of {known:?}");
+    }
 }
 
 /// The cores that this process may use.

@@ -3,10 +3,12 @@
 //! Members and clients present certificates of one CA. The scenario's own certificate names the
 //! user `root`. The recorded clients log in as [`APP`], with simple tokens or with JWTs.
 
-use crate::cluster::{Cluster, host, name, retry};
+use crate::cluster::{Cluster, host, name};
 use crate::names::host_name;
+use crate::proxies::{GATEWAY, PROXY};
+use crate::requests::retry;
 use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair};
-use rusd::pb::authpb::{Permission, UserAddOptions, permission};
+use rusd::pb::authpb::{Permission, permission};
 use rusd::pb::etcdserverpb as pb;
 use rusd_sim::protocol::address;
 use rusd_transport::Dialer;
@@ -16,10 +18,15 @@ use std::time::{Duration, SystemTime};
 
 /// The user of the recorded clients, and its password.
 pub const APP: (&str, &str) = ("app", "secret");
+/// The password of `root`, which commands may use in place of its certificate.
+pub const ROOT_PASSWORD: &str = "root-secret";
 /// Longer than any run, even on a clock that is a day off.
 pub const LONG_VALIDITY: Duration = Duration::from_secs(90 * 86_400);
 /// Every host's directory is beside this one.
 const DIRECTORY: &str = "../pki";
+const ROOT: &str = "root";
+/// A client certificate that names no user.
+const ANONYMOUS: &str = "anonymous";
 
 /// It exists only in a world with TLS.
 static AUTHORITY: OnceLock<Issuer<'static, KeyPair>> = OnceLock::new();
@@ -44,21 +51,12 @@ pub fn set_up(seats: usize, tokens: Tokens) -> Vec<String> {
     std::fs::create_dir(DIRECTORY).expect("the real disk works");
     let mut parameters = parameters("ca", Vec::new(), LONG_VALIDITY);
     parameters.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
-    let key = KeyPair::generate().expect("a key");
+    let key = new_key();
     replace("ca.crt", &parameters.self_signed(&key).expect("a certificate").pem());
     AUTHORITY.get_or_init(|| Issuer::new(parameters, key));
-    (0..seats).for_each(|seat| issue_for(seat, LONG_VALIDITY).install());
-    issue("root", Vec::new(), LONG_VALIDITY).install();
-    let settings = Settings {
-        pair: Some(PairFiles {
-            certificate: path("root.crt").into(),
-            key: path("root.key").into(),
-        }),
-        trusted_ca: Some(path("ca.crt").into()),
-        ..Settings::default()
-    };
-    let connector = Connector::new(&settings).expect("the files are valid");
-    rusd_testkit::client::dial_with(Dialer::new(Arc::new(connector)));
+    (0..seats).chain([PROXY]).for_each(|seat| issue_for(seat, LONG_VALIDITY).install());
+    [ROOT, ANONYMOUS].iter().for_each(|name| issue(name, Vec::new(), LONG_VALIDITY).install());
+    rusd_testkit::client::dial_with(dialer_as(ROOT));
     let mut flags = trust_flags();
     if tokens == Tokens::Signed {
         replace("jwt.key", "a secret that all members share, of more than 32 bytes");
@@ -90,14 +88,36 @@ pub fn member_flags(seat: usize) -> Vec<String> {
     if has_tls() { [of_side(""), of_side("peer-")].concat() } else { Vec::new() }
 }
 
-/// The flags with which a command acts as root.
+fn dialer_as(name: &str) -> Dialer {
+    let [certificate, key] = ["crt", "key"].map(|kind| path(&format!("{name}.{kind}")).into());
+    let settings = Settings {
+        pair: Some(PairFiles { certificate, key }),
+        trusted_ca: Some(path("ca.crt").into()),
+        ..Settings::default()
+    };
+    Dialer::new(Arc::new(Connector::new(&settings).expect("the files are valid")))
+}
+
+/// A dialer whose certificate names no user.
+pub fn anonymous_dialer() -> Dialer {
+    if has_tls() { dialer_as(ANONYMOUS) } else { Dialer::default() }
+}
+
+fn client_flags(name: &str) -> Vec<String> {
+    let files = [("cacert", "ca", "crt"), ("cert", name, "crt"), ("key", name, "key")];
+    let flags = files.map(|(flag, name, kind)| format!("--{flag}={}.{kind}", path(name)));
+    if has_tls() { flags.into() } else { Vec::new() }
+}
+
+/// The flags with which a command acts as root, by its certificate.
 pub fn command_flags() -> Vec<String> {
-    let files = [("cacert", "ca.crt"), ("cert", "root.crt"), ("key", "root.key")];
-    files
-        .iter()
-        .filter(|_| has_tls())
-        .map(|(flag, file)| format!("--{flag}={}", path(file)))
-        .collect()
+    client_flags(ROOT)
+}
+
+/// The flags with which `rusd grpc-proxy` serves TLS, and reaches the members.
+pub fn proxy_flags() -> Vec<String> {
+    let own = member_flags(PROXY).into_iter().filter(|flag| !flag.starts_with("--peer-"));
+    own.chain(client_flags(ANONYMOUS)).collect()
 }
 
 /// A certificate and its key that are not on the disk yet.
@@ -120,11 +140,14 @@ impl Pair {
 
 /// A member's pair, for its address and its host name. It expires after `validity`.
 pub fn issue_for(seat: usize, validity: Duration) -> Pair {
-    issue(&name(seat), vec![address(host(seat)).to_string(), host_name(seat)], validity)
+    // The gateway passes TLS through, so its clients see the members' certificates.
+    let addresses = [seat, GATEWAY].map(|seat| address(host(seat)).to_string());
+    let hosts = addresses.into_iter().chain([host_name(seat)]).collect();
+    issue(&name(seat), hosts, validity)
 }
 
 fn issue(name: &str, hosts: Vec<String>, validity: Duration) -> Pair {
-    let key = KeyPair::generate().expect("a key");
+    let key = new_key();
     let signed = parameters(name, hosts, validity).signed_by(&key, AUTHORITY.get().expect("a CA"));
     Pair {
         name: name.into(),
@@ -133,9 +156,16 @@ fn issue(name: &str, hosts: Vec<String>, validity: Duration) -> Pair {
     }
 }
 
+/// Ed25519 makes the cheapest handshakes.
+fn new_key() -> KeyPair {
+    KeyPair::generate_for(&rcgen::PKCS_ED25519).expect("a key")
+}
+
 fn parameters(name: &str, hosts: Vec<String>, validity: Duration) -> CertificateParams {
     let mut parameters = CertificateParams::new(hosts).expect("valid names");
-    parameters.distinguished_name.push(DnType::CommonName, name);
+    parameters.distinguished_name = rcgen::DistinguishedName::new();
+    let field = if name == ANONYMOUS { DnType::OrganizationName } else { DnType::CommonName };
+    parameters.distinguished_name.push(field, name);
     parameters.not_before = (SystemTime::now() - LONG_VALIDITY).into();
     parameters.not_after = (SystemTime::now() + validity).into();
     parameters
@@ -163,7 +193,7 @@ pub fn permission(key: &str, range_end: &str) -> Option<Permission> {
 
 /// Adds `root` and [`APP`], and turns authentication on. It retries through any fault.
 pub async fn enable_users(cluster: &Cluster) {
-    enable_users_at(|| cluster.pick(&cluster.members()), APP, ("\0", "\0")).await;
+    enable_users_at(|| cluster.pick(&cluster.voters()), APP, ("\0", "\0")).await;
 }
 
 /// The same for any cluster, with one ordinary user who may write a range.
@@ -174,13 +204,11 @@ pub async fn enable_users_at(seat: impl Fn() -> usize, user: (&str, &str), range
             if status.message().contains("already exists") { Ok(()) } else { Err(status) }
         })
     }
-    for (name, password) in [("root", ""), user] {
+    for (name, password) in [(ROOT, ROOT_PASSWORD), user] {
         retry(&seat, async |mut client| {
-            let options = Some(UserAddOptions { no_password: password.is_empty() });
             let user = pb::AuthUserAddRequest {
                 name: name.into(),
                 password: password.into(),
-                options,
                 ..Default::default()
             };
             done(client.auth.user_add(user).await)?;

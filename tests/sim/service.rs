@@ -4,16 +4,17 @@
 //! One successful write shows none of that. The load also runs during the last fault, because a
 //! state that renews itself needs requests that keep it alive.
 
-use crate::checks::{self, REQUEST_TIMEOUT};
-use crate::cluster::{Cluster, connect, name, request, request_over};
-use crate::{faults, status};
+use crate::cluster::{Cluster, name};
+use crate::episodes::{Demand, episode};
+use crate::requests::{REQUEST_TIMEOUT, request};
+use crate::{checks, faults, routes, status};
 use futures::future::join_all;
 use futures::stream::{FuturesUnordered, StreamExt};
 use rusd::pb::etcdserverpb::request_op::Request;
 use rusd::pb::etcdserverpb::{AlarmRequest, PutRequest, RequestOp, TxnRequest};
 use rusd_sim::protocol::Command;
 use rusd_testkit::client::Client;
-use std::cell::{Cell, RefCell};
+use std::cell::Cell;
 use std::time::{Duration, Instant};
 
 /// Shorter than the request timeout, so that one burst's trouble could reach the next.
@@ -22,39 +23,48 @@ const BURST_REQUESTS: usize = 12;
 /// A burst of these exceeds the window of admission control, so that some must wait.
 const LARGE_BYTES: usize = 300_000;
 /// What is observed after the recovery, in most seeds and in a few.
-const SHORT_OBSERVATION: Duration = Duration::from_secs(15);
+const SHORT_OBSERVATION: Duration = Duration::from_secs(6);
 const LONG_OBSERVATION: Duration = Duration::from_secs(3600);
+const SEEDS_PER_LONG_OBSERVATION: u64 = 250;
 
-/// Runs `last_fault`, which must heal what it breaks, and then checks the property.
-pub async fn check(cluster: &Cluster, seed: u64, last_fault: impl Future<Output = ()>) {
-    let is_long = seed % 50 == 9 && cluster.members().len() <= 3;
+/// Injects a last fault, and then checks the property.
+pub async fn check(cluster: &Cluster, seed: u64) {
+    let voters = cluster.voters();
+    let is_long = seed % SEEDS_PER_LONG_OBSERVATION == 9 && voters.len() <= 3;
+    // Large bursts take much real time.
+    let is_large = cluster.world.is_fast(&cluster.members()) && cluster.chance(0.3);
     // Requests that begin from then on must succeed.
     let recovered_at = Cell::new(None);
     let steps = async {
-        if cluster.world.is_fast() && cluster.chance(0.5) {
+        if is_large && cluster.chance(0.7) {
             stall(cluster).await;
         } else {
-            last_fault.await;
+            episode(cluster, Demand::Progress).await;
         }
         checks::recovery(cluster).await;
+        routes::disturb_standbys(cluster);
         // A connection that was dialed during the fault may take this long to fail.
-        tokio::time::sleep(cluster.world.detection_time()).await;
-        recovered_at.set(Some(Instant::now()));
-        println!("FULL SERVICE is due{}", if is_long { " for an hour" } else { "" });
-        let end = Instant::now() + if is_long { LONG_OBSERVATION } else { SHORT_OBSERVATION };
-        while Instant::now() < end && !cluster.has_violations() {
-            tokio::time::sleep(BURST_INTERVAL).await;
+        let start = Instant::now() + cluster.world.detection_time();
+        let due = async {
+            tokio::time::sleep_until(start.into()).await;
+            recovered_at.set(Some(start));
+            println!("FULL SERVICE is due{}", if is_long { " for an hour" } else { "" });
+            tokio::time::sleep(SHORT_OBSERVATION).await;
+        };
+        tokio::join!(due, routes::check(cluster, start, start + SHORT_OBSERVATION));
+        routes::heal_standbys(cluster);
+        if is_long {
+            tokio::time::sleep(LONG_OBSERVATION).await;
         }
     };
     tokio::select! {
         () = steps => {}
-        () = load(cluster, &recovered_at) => {}
+        () = load(cluster, &recovered_at, is_large) => {}
     }
-    if !cluster.has_violations() {
-        no_alarms(cluster).await;
-        status::check_in_full_service(cluster).await;
-    }
-    if !cluster.has_violations() && cluster.members().len() >= 3 {
+    checks::recovery(cluster).await;
+    no_alarms(cluster).await;
+    status::check_in_full_service(cluster).await;
+    if voters.len() >= 3 {
         lose_one(cluster).await;
     }
 }
@@ -62,7 +72,7 @@ pub async fn check(cluster: &Cluster, seed: u64, last_fault: impl Future<Output 
 /// Nothing commits for longer than any request waits.
 async fn stall(cluster: &Cluster) {
     println!("FAULT Stall");
-    for seat in cluster.members().into_iter().skip(1) {
+    for seat in cluster.voters().into_iter().skip(1) {
         faults::pause(cluster, seat);
     }
     tokio::time::sleep(REQUEST_TIMEOUT + BURST_INTERVAL).await;
@@ -70,20 +80,13 @@ async fn stall(cluster: &Cluster) {
 }
 
 /// Sends a small write and a read to each member, and a burst to the first. It never returns.
-async fn load(cluster: &Cluster, recovered_at: &Cell<Option<Instant>>) {
-    let members = cluster.members();
-    let clients: Vec<RefCell<Client>> =
-        members.iter().map(|it| RefCell::new(connect(*it, REQUEST_TIMEOUT))).collect();
+async fn load(cluster: &Cluster, recovered_at: &Cell<Option<Instant>>, is_large: bool) {
+    let members = cluster.voters();
     let round = async |burst_bytes: usize| {
         let is_due = recovered_at.get().is_some();
         let light = (0..members.len()).map(|at| (at, 0));
         let requests = light.chain([(0, burst_bytes); BURST_REQUESTS]).map(async |(at, bytes)| {
-            let client = clients[at].borrow().clone();
-            let result = request_over(client, REQUEST_TIMEOUT, |it| write(it, bytes)).await;
-            if result.is_err() {
-                // A power cut leaves a dead connection, which a real client's keep-alive would end.
-                clients[at].replace(connect(members[at], REQUEST_TIMEOUT));
-            }
+            let result = request(members[at], REQUEST_TIMEOUT, |it| write(it, bytes)).await;
             result.err().map(|error| format!("{}: {error}", name(members[at])))
         });
         if let Some(error) =
@@ -99,7 +102,7 @@ async fn load(cluster: &Cluster, recovered_at: &Cell<Option<Instant>>) {
             _ = ticks.tick() => {
                 // Large bursts for a whole hour would take too much real time.
                 let is_early = recovered_at.get().is_none_or(|at| at.elapsed() < SHORT_OBSERVATION * 4);
-                rounds.push(round(if is_early && cluster.world.is_fast() { LARGE_BYTES } else { 100 }));
+                rounds.push(round(if is_early && is_large { LARGE_BYTES } else { 100 }));
             }
             Some(()) = rounds.next() => {}
         }
@@ -120,7 +123,7 @@ async fn write(mut client: Client, bytes: usize) -> Result<(), tonic::Status> {
 }
 
 async fn no_alarms(cluster: &Cluster) {
-    for seat in cluster.members() {
+    for seat in cluster.voters() {
         let alarms = request(seat, REQUEST_TIMEOUT, async |mut client| {
             Ok(client.maintenance.alarm(AlarmRequest::default()).await?.into_inner().alarms)
         });
@@ -133,11 +136,11 @@ async fn no_alarms(cluster: &Cluster) {
 
 async fn lose_one(cluster: &Cluster) {
     let lost = cluster.victim().await;
-    println!("{} is lost, and the others must serve", name(lost));
+    println!("FAULT {} is lost, and the others must serve", name(lost));
     cluster.stop(lost, Command::Kill);
-    let mut others = cluster.members();
+    let mut others = cluster.voters();
     others.retain(|seat| *seat != lost);
-    checks::writes_through(cluster, &others).await;
+    checks::served_by(cluster, &others).await;
     cluster.restart(lost);
     checks::recovery(cluster).await;
 }

@@ -1,9 +1,10 @@
 //! An episode that interrupts a snapshot transfer. Random faults hardly ever do: the store fits in
 //! one chunk, and its transfer takes milliseconds.
 
-use crate::checks::{self, REQUEST_TIMEOUT};
-use crate::cluster::{Cluster, host, name, request};
+use crate::checks;
+use crate::cluster::{Cluster, name};
 use crate::faults::{self, break_links};
+use crate::requests::{REQUEST_TIMEOUT, request};
 use rand::distr::{Alphanumeric, SampleString};
 use rusd_sim::protocol::{Command, Link};
 use std::time::Duration;
@@ -17,8 +18,8 @@ const BYTES_PER_SEC: u64 = 300_000;
 /// Lets a member fall behind, and disturbs it while it catches up over a narrow link.
 pub async fn interrupt(cluster: &Cluster) {
     checks::recovery(cluster).await;
-    let mut others = cluster.members();
-    let seat = others.remove(cluster.between(0..others.len()));
+    let (mut others, seat) = (cluster.voters(), cluster.pick(&cluster.members()));
+    others.retain(|other| *other != seat);
     println!("FAULT InterruptedTransfer at {}", name(seat));
     cluster.stop(seat, Command::Kill);
     checks::progress(cluster).await;
@@ -37,7 +38,7 @@ pub async fn interrupt(cluster: &Cluster) {
         tokio::time::sleep(Duration::from_millis(cluster.between(1000..3000))).await;
         if cluster.chance(0.5) {
             println!("FAULT ResetConnections at {}", name(seat));
-            cluster.execute(Command::ResetConnections(host(seat)));
+            cluster.reset_connections(seat);
         } else {
             faults::inject(cluster, cluster.pick(&cluster.world.faults)).await;
         }

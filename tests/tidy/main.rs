@@ -9,6 +9,7 @@
 //! | `released_api` | what the last release exported still compiles |
 //! | `documents` | links, paths, log lines, metrics and figures in documents |
 //! | `suites` | every test has a runner, and the commands that name one exist |
+//! | `simulated` | each flag and command is in a simulated seed, or has a reason |
 //! | `planted` | the patches that plant bugs still apply |
 
 mod circles;
@@ -18,6 +19,8 @@ mod messages;
 mod planted;
 #[cfg(feature = "cli")]
 mod released_api;
+#[cfg(feature = "cli")]
+mod simulated;
 mod sizes;
 mod source;
 mod suites;

@@ -4,7 +4,7 @@ use crate::network::Network;
 use crate::process::{PRELOAD_LINK, Process};
 use crate::protocol::{Command, Disk, Exit, Host, Input, Machine, NEVER, Nanos, Output, SECOND};
 use crate::protocol::{
-    NAME_SERVERS, Names, REMOTE_HOST, RESOLV_CONF, SocketCall, SocketEvent, TOOL_HOST, address,
+    NAME_SERVERS, Names, REMOTE_HOST, RESOLV_CONF, SocketCall, SocketEvent, address,
 };
 use crate::trace::Trace;
 use rand::rngs::StdRng;
@@ -34,6 +34,8 @@ pub struct Setup<'a> {
     pub former: Option<&'a Path>,
     /// An empty directory. Host N runs in its subdirectory N.
     pub directory: &'a Path,
+    /// Whether the trace keeps what [`Trace::first_difference`] needs.
+    pub keeps_steps: bool,
     /// Whether the timeline also goes to stdout as it grows.
     pub prints_timeline: bool,
 }
@@ -50,7 +52,6 @@ pub fn run(setup: &Setup<'_>) -> Trace {
         disks: BTreeMap::new(),
         wall_clocks: BTreeMap::new(),
         names: Names::default(),
-        tool_output: Vec::new(),
         boots: 0,
         exits: Vec::new(),
         trace: Trace::default(),
@@ -71,7 +72,6 @@ struct Coordinator<'a> {
     disks: BTreeMap<Host, Disk>,
     wall_clocks: BTreeMap<Host, i64>,
     names: Names,
-    tool_output: Vec<u8>,
     boots: u32,
     /// The exits that the scenario doesn't know of yet.
     exits: Vec<Exit>,
@@ -161,7 +161,7 @@ impl Coordinator<'_> {
                     Output::Socket(_, SocketCall::Send(SocketEvent::Data(bytes))) => &bytes[..],
                     _ => &[],
                 };
-                self.trace.record(at, host, sent);
+                self.trace.record(at, host, sent, self.setup.keeps_steps);
                 match output {
                     Output::Started => {
                         self.boot(host);
@@ -171,7 +171,6 @@ impl Coordinator<'_> {
                         self.process(host).wake_at = until;
                         return Ok(());
                     }
-                    Output::Log(bytes) if host == TOOL_HOST => self.tool_output.extend(bytes),
                     Output::Log(bytes) => self.append_log(host, at, &bytes),
                     Output::Listen(port) => self.network.set_listening(host, port, true),
                     Output::Unlisten(port) => self.network.set_listening(host, port, false),
@@ -185,11 +184,10 @@ impl Coordinator<'_> {
             }
         }
         let code = self.process(host).exit_code()?;
+        let output = std::mem::take(&mut self.process(host).line);
         self.processes.remove(&host);
         self.network.close_all(self.now, host);
-        let output =
-            if host == TOOL_HOST { std::mem::take(&mut self.tool_output) } else { Vec::new() };
-        self.exits.push(Exit { host, code, output: String::from_utf8_lossy(&output).into() });
+        self.exits.push(Exit { host, code, output: self.text(&output) });
         if host == SCENARIO {
             self.trace.has_passed = code == Some(0);
         }
@@ -218,8 +216,11 @@ impl Coordinator<'_> {
             Command::StartFormer(host, machine, arguments) => {
                 self.start(host, FORMER_LINK, &arguments, machine)?
             }
+            Command::Run(host, machine, arguments) => {
+                self.start(host, PROGRAM_LINK, &arguments, machine)?;
+                self.process(host).keeps_output = true;
+            }
             Command::Kill(host) => {
-                self.tool_output.retain(|_| host != TOOL_HOST);
                 self.processes.remove(&host);
                 self.network.close_all(self.now, host);
             }
@@ -261,14 +262,17 @@ impl Coordinator<'_> {
     }
 
     fn append_log(&mut self, host: Host, at: Nanos, bytes: &[u8]) {
-        let pending = &mut self.process(host).line;
-        pending.extend_from_slice(bytes);
-        let Some(end) = pending.iter().rposition(|byte| *byte == b'\n') else { return };
-        let complete: Vec<u8> = pending.drain(..=end).collect();
-        // The directory has another name in every run.
-        let directory = self.setup.directory.to_string_lossy();
-        let text = String::from_utf8_lossy(&complete).replace(&*directory, "");
-        text.lines().for_each(|line| self.log(host, at, line));
+        let Process { line, keeps_output, .. } = self.process(host);
+        line.extend_from_slice(bytes);
+        let end = line.iter().rposition(|byte| *byte == b'\n').filter(|_| !*keeps_output);
+        let Some(end) = end else { return };
+        let complete: Vec<u8> = line.drain(..=end).collect();
+        self.text(&complete).lines().for_each(|line| self.log(host, at, line));
+    }
+
+    /// Leaves out the run's directory, which has another name in every run.
+    fn text(&self, bytes: &[u8]) -> String {
+        String::from_utf8_lossy(bytes).replace(&*self.setup.directory.to_string_lossy(), "")
     }
 
     fn log(&mut self, host: Host, at: Nanos, line: &str) {

@@ -1,8 +1,8 @@
 //! A real child process that runs under the preloaded library.
 
-use crate::protocol::{CHANNEL_FD, Input, Machine, Message, NEVER, Nanos, Output, Turn};
+use crate::protocol::{CHANNEL_FDS, Input, Machine, Message, NEVER, Nanos, Output, Turn};
 use std::ffi::OsStr;
-use std::io::{self, BufReader};
+use std::io::{self, BufReader, PipeWriter};
 use std::os::fd::AsRawFd;
 use std::os::unix::net::UnixStream;
 use std::os::unix::process::CommandExt;
@@ -30,7 +30,9 @@ pub fn is_repeatable() -> bool {
 /// A simulated process. It is killed when dropped.
 pub struct Process {
     child: Child,
-    channel: BufReader<UnixStream>,
+    /// A socket, because that has a timeout.
+    outputs: BufReader<UnixStream>,
+    inputs: PipeWriter,
     pub machine: Machine,
     /// The inputs for its next turn.
     pub inbox: Vec<Input>,
@@ -39,6 +41,8 @@ pub struct Process {
     pub is_paused: bool,
     /// The incomplete last line of its log.
     pub line: Vec<u8>,
+    /// Whether `line` collects all that it prints, in place of the timeline.
+    pub keeps_output: bool,
 }
 
 impl Process {
@@ -51,6 +55,7 @@ impl Process {
         machine: Machine,
     ) -> io::Result<Self> {
         let (ours, theirs) = UnixStream::pair()?;
+        let (reader, inputs) = io::pipe()?;
         ours.set_read_timeout(Some(TURN_TIMEOUT))?;
         std::fs::create_dir_all(directory)?;
         let mut command = Command::new(Path::new("..").join(program));
@@ -65,7 +70,7 @@ impl Process {
         // jemalloc's own threads wait inside libc, where the scheduler can't see them.
         command.env("_RJEM_MALLOC_CONF", "background_thread:false");
         command.env("LD_PRELOAD", Path::new("..").join(PRELOAD_LINK)).env("TZ", "UTC");
-        let fd = theirs.as_raw_fd();
+        let fds = [reader.as_raw_fd(), theirs.as_raw_fd()];
         // SAFETY: the closure makes only system calls, which are safe between fork and exec.
         #[allow(unsafe_code)]
         unsafe {
@@ -73,20 +78,24 @@ impl Process {
                 libc::prctl(libc::PR_SET_PDEATHSIG, libc::SIGKILL);
                 // If this is forbidden, the run is valid but can't be repeated.
                 libc::personality(libc::ADDR_NO_RANDOMIZE as libc::c_ulong);
-                if libc::dup2(fd, CHANNEL_FD) < 0 || libc::fcntl(CHANNEL_FD, libc::F_SETFD, 0) < 0 {
-                    return Err(io::Error::last_os_error());
+                for (fd, copy) in std::iter::zip(fds, CHANNEL_FDS) {
+                    if libc::dup2(fd, copy) < 0 || libc::fcntl(copy, libc::F_SETFD, 0) < 0 {
+                        return Err(io::Error::last_os_error());
+                    }
                 }
                 Ok(())
             });
         }
         Ok(Self {
             child: command.spawn()?,
-            channel: BufReader::new(ours),
+            outputs: BufReader::new(ours),
+            inputs,
             machine,
             inbox: Vec::new(),
             wake_at: NEVER,
             is_paused: false,
             line: Vec::new(),
+            keeps_output: false,
         })
     }
 
@@ -106,12 +115,12 @@ impl Process {
     }
 
     pub fn send(&mut self, message: &impl Message) -> io::Result<()> {
-        message.write_to(self.channel.get_mut())
+        message.write_to(&mut self.inputs)
     }
 
     /// Waits for its next outputs; `None` if it has exited.
     pub fn receive(&mut self) -> io::Result<Option<Vec<(Nanos, Output)>>> {
-        match Message::read_from(&mut self.channel) {
+        match Message::read_from(&mut self.outputs) {
             Ok(outputs) => Ok(Some(outputs)),
             Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => Ok(None),
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => Err(io::Error::other(

@@ -16,14 +16,12 @@ pub const SECOND: Nanos = 1_000_000_000;
 /// A time that never comes.
 pub const NEVER: Nanos = Nanos::MAX;
 
-/// The descriptor on which a process reaches the coordinator. It survives `exec`.
-pub const CHANNEL_FD: i32 = 200;
+/// The descriptors on which a process reads from the coordinator, and writes to it. They survive
+/// `exec`. With one socket for both, each read would wake the other side for nothing.
+pub const CHANNEL_FDS: [i32; 2] = [200, 201];
 
 /// A simulated machine, which runs at most one process. The scenario runs on host 0.
 pub type Host = u8;
-
-/// The host for short commands. What its process prints is part of its [`Exit`].
-pub const TOOL_HOST: Host = 100;
 
 /// A second address of the scenario, with links of its own. A client that binds to it can lose its
 /// link while the checks keep theirs.
@@ -202,6 +200,8 @@ pub enum Command {
     Start(Host, Machine, Vec<String>),
     /// The same with the former release of that program.
     StartFormer(Host, Machine, Vec<String>),
+    /// Like [`Command::Start`], but what the process prints is part of its [`Exit`].
+    Run(Host, Machine, Vec<String>),
     /// Kills the process. Its host closes its connections and keeps its writes.
     Kill(Host),
     /// Turns the host off until its next start.
@@ -233,7 +233,7 @@ pub struct Exit {
     pub host: Host,
     /// Its exit code; `None` if a signal has ended it.
     pub code: Option<i32>,
-    /// What it has printed, if it ran on [`TOOL_HOST`].
+    /// What it has printed, if [`Command::Run`] has started it.
     pub output: String,
 }
 
@@ -245,12 +245,17 @@ pub trait Message: Sized {
     fn read_from(channel: &mut dyn Read) -> io::Result<Self>;
 }
 
+/// Most frames are smaller.
+const FRAME_BYTES: usize = 512;
+
 // A blanket implementation would be compiled in its users, which aren't optimized.
 macro_rules! messages {
     ($($message:ty),*) => {$(
         impl Message for $message {
             fn write_to(&self, channel: &mut dyn Write) -> io::Result<()> {
-                let mut frame = postcard::to_extend(self, vec![0; 4]).map_err(invalid)?;
+                let mut frame = Vec::with_capacity(FRAME_BYTES);
+                frame.extend([0; 4]);
+                let mut frame = postcard::to_extend(self, frame).map_err(invalid)?;
                 let length = u32::try_from(frame.len() - 4).map_err(invalid)?;
                 frame[..4].copy_from_slice(&length.to_le_bytes());
                 channel.write_all(&frame)

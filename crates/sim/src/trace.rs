@@ -19,6 +19,7 @@ pub struct Trace {
     pub duration: Nanos,
     /// Whether the scenario has exited with code 0.
     pub has_passed: bool,
+    /// Only if the setup asks for them, because they take much memory.
     steps: Vec<Step>,
 }
 
@@ -34,12 +35,14 @@ struct Step {
 
 impl Trace {
     /// Adds an output, with the bytes that it has sent.
-    pub(crate) fn record(&mut self, at: Nanos, host: Host, sent: &[u8]) {
+    pub(crate) fn record(&mut self, at: Nanos, host: Host, sent: &[u8], keeps_step: bool) {
         for bytes in [&(at ^ (u64::from(host) << 56)).to_le_bytes(), sent] {
             self.checksum = crc32c::crc32c_append(self.checksum, bytes);
         }
-        let sent = sent[..sent.len().min(KEPT_BYTES_MAX)].into();
-        self.steps.push(Step { at, host, checksum: self.checksum, sent });
+        if keeps_step {
+            let sent = sent[..sent.len().min(KEPT_BYTES_MAX)].into();
+            self.steps.push(Step { at, host, checksum: self.checksum, sent });
+        }
     }
 
     /// Shows the first output and the first line in which two traces differ, each in both versions.
@@ -71,9 +74,9 @@ impl fmt::Display for Step {
 fn the_first_difference_is_found_despite_equal_timelines() {
     let [first, second] = [b"a", b"b"].map(|bytes| {
         let mut trace = Trace::default();
-        trace.record(1, 1, b"same");
-        trace.record(2, 3, bytes);
-        trace.record(3, 1, bytes);
+        trace.record(1, 1, b"same", true);
+        trace.record(2, 3, bytes, true);
+        trace.record(3, 1, bytes, true);
         trace
     });
     assert_eq!(

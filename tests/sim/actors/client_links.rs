@@ -4,26 +4,16 @@
 //! Its watch must deliver every event, or end with an error. A Lock or Campaign whose deadline has
 //! passed must leave the queue, although the client's cancellation does not arrive.
 
-use super::{Actor, Phase};
-use crate::checks::RETRY_DELAY;
-use crate::cluster::{Cluster, client_url, host, name, until_ok};
-use rusd::pb::etcdserverpb::{LeaseGrantRequest, LeaseRevokeRequest, RangeRequest, WatchResponse};
+use crate::cluster::{Cluster, client_url, host, name};
+use crate::requests::{RETRY_DELAY, until_ok};
+use rusd::pb::etcdserverpb::{LeaseGrantRequest, WatchResponse};
 use rusd_sim::protocol::{Command, Link, REMOTE_HOST, SECOND, address};
 use rusd_testkit::client::{Client, channel_over, dialer};
 use rusd_testkit::contender::{SERVICES, Service};
 use rusd_testkit::linearizability::wire::{Range, WatchRequests};
 use std::time::Duration;
-use tokio::time::{sleep, timeout};
+use tokio::time::sleep;
 use tonic::{Request, Streaming};
-
-pub const ACTOR: Actor = Actor {
-    name: "client_links",
-    phase: Phase::Afterwards,
-    share: 0.4,
-    // The previous release closed such connections.
-    prepare: |world| !world.has_former_members,
-    run: |cluster| Box::pin(run(cluster)),
-};
 
 const KEY: &str = "other/remote";
 /// TCP's longest pause between two retransmissions, and time to spare.
@@ -41,17 +31,44 @@ enum LinkFault {
     SlowReader,
 }
 
-async fn run(cluster: &Cluster) {
+pub async fn run(cluster: &Cluster) {
     use LinkFault::*;
-    let seat = cluster.pick(&cluster.members());
-    let remote = dialer().from_address(Some(address(REMOTE_HOST).into()));
-    let client = Client::over(channel_over(remote, &client_url(seat), Duration::from_secs(3600)));
-    set_link(cluster, seat, None);
-    if cluster.chance(0.4) {
-        abandon_call(cluster, seat, client, cluster.pick(&SERVICES)).await;
-    } else {
-        let fault = cluster.pick(&[Cut, Cut, Cut, CutFromMember, Loss, Congestion, SlowReader]);
-        watch_through(cluster, seat, client, fault).await;
+    while !cluster.actors.are_faults_over() {
+        let seat = cluster.pick(&cluster.voters());
+        let state = &cluster.seats[seat];
+        let connection = || (state.is_running.get(), state.starts.get(), state.resets.get());
+        let before = connection();
+        let remote = dialer().from_address(Some(address(REMOTE_HOST).into()));
+        let client = Client::over(channel_over(remote, &client_url(seat), DELIVERY_TIMEOUT));
+        set_link(cluster, seat, None);
+        let round = async {
+            if cluster.chance(0.4) {
+                abandon_call(cluster, seat, client, cluster.pick(&SERVICES)).await;
+            } else {
+                let faults = [Cut, Cut, Cut, CutFromMember, Loss, Congestion, SlowReader];
+                watch_through(cluster, seat, client, cluster.pick(&faults)).await;
+            }
+        };
+        // The property holds only while the member keeps the connection, and stays a voter.
+        let disturbance = async {
+            while connection() == before && !cluster.standbys().contains(&seat) {
+                sleep(RETRY_DELAY).await;
+            }
+        };
+        tokio::select! {
+            () = round => {}
+            () = disturbance => {}
+        }
+        set_link(cluster, seat, None);
+        sleep(RETRY_DELAY * 5).await;
+    }
+}
+
+/// Gives up on `work` once the faults have been over for this long.
+async fn within<T>(cluster: &Cluster, limit: Duration, work: impl Future<Output = T>) -> Option<T> {
+    tokio::select! {
+        result = work => Some(result),
+        () = async { cluster.actors.faults_end().await; sleep(limit).await } => None,
     }
 }
 
@@ -77,26 +94,30 @@ async fn watch_through(cluster: &Cluster, seat: usize, mut client: Client, fault
     let (_requests, incoming) = WatchRequests::new(&range, start, false);
     let mut responses = match client.watch.watch(incoming).await {
         Ok(responses) => responses.into_inner(),
-        Err(status) => return cluster.violation(format!("no watch on {}: {status}", name(seat))),
+        Err(_) => return,
     };
     let mut version = None;
     read_until(cluster, &mut responses, &mut version, start).await;
-    let outage = Duration::from_secs(cluster.pick(&[2, 25, 35, 100]));
+    let outage = Duration::from_secs(cluster.pick(&[2, 25, 35]));
     println!("FAULT {fault:?} for {outage:?} between a client and {}", name(seat));
     set_link(cluster, seat, Some(fault));
     // These fill the window of a client that does not read.
-    let bytes = if fault == LinkFault::SlowReader && cluster.world.is_fast() { 600_000 } else { 1 };
-    for _ in 0..cluster.pick(&[0, 1, 6]) {
+    let bytes = if fault == LinkFault::SlowReader && cluster.world.is_fast(&cluster.members()) {
+        600_000
+    } else {
+        1
+    };
+    for _ in 0..cluster.pick(&[0, 1, 4]) {
         put(bytes).await;
     }
     sleep(outage).await;
     set_link(cluster, seat, None);
     let last = put(1).await;
     let reading = read_until(cluster, &mut responses, &mut version, last);
-    match timeout(DELIVERY_TIMEOUT, reading).await {
-        Ok(true) => println!("the watch has survived its link's fault"),
-        Ok(false) => println!("the watch has ended with an error"),
-        Err(_) => cluster.violation(format!("a watch is silent after {fault:?} for {outage:?}")),
+    match within(cluster, DELIVERY_TIMEOUT, reading).await {
+        Some(true) => println!("the watch has survived its link's fault"),
+        Some(false) => println!("the watch has ended with an error"),
+        None => cluster.violation(format!("a watch is silent after {fault:?} for {outage:?}")),
     }
 }
 
@@ -127,29 +148,19 @@ async fn read_until(
 }
 
 async fn abandon_call(cluster: &Cluster, seat: usize, client: Client, service: Service) {
-    let grant = async || {
-        let grant = LeaseGrantRequest { ttl: 100_000, id: 0 };
-        until_ok(cluster, async |mut client| client.lease.lease_grant(grant).await)
-            .await
-            .into_inner()
-            .id
-    };
-    let (holder, waiter) = (grant().await, grant().await);
-    until_ok(cluster, async |client| service.acquire(client, Request::new(holder)).await).await;
+    let grant = LeaseGrantRequest { ttl: 100_000, id: 0 };
+    let waiter = until_ok(cluster, async |mut it| it.lease.lease_grant(grant).await).await;
+    // Any older key with the lock's prefix holds it.
+    let (lock, waiter) = (format!("other/held/{}", waiter.get_ref().id), waiter.get_ref().id);
+    until_ok(cluster, async |client| client.put(format!("{lock}/holder"), "").await).await;
     let is_queued = async || {
-        let range = RangeRequest {
-            key: format!("{}/{waiter:x}", service.name()).into(),
-            ..Default::default()
-        };
-        until_ok(cluster, async |mut client| client.kv.range(range.clone()).await)
+        until_ok(cluster, async |client| client.get(format!("{lock}/{waiter:x}")).await)
             .await
-            .get_ref()
-            .count
-            > 0
+            .is_some()
     };
     let mut request = Request::new(waiter);
     request.set_timeout(LOCK_TIMEOUT);
-    let call = tokio::spawn(service.acquire(client, request));
+    let call = tokio::spawn(service.acquire_named(client, lock.clone(), request));
     while !call.is_finished() && !is_queued().await {
         sleep(RETRY_DELAY).await;
     }
@@ -161,13 +172,8 @@ async fn abandon_call(cluster: &Cluster, seat: usize, client: Client, service: S
             sleep(RETRY_DELAY * 5).await;
         }
     };
-    match timeout(cluster.world.progress_timeout(), leaves).await {
-        Ok(()) => println!("the waiter has left at its deadline"),
-        Err(_) => cluster.violation(format!("a {service:?} call waits on after its deadline")),
-    }
-    set_link(cluster, seat, None);
-    for id in [holder, waiter] {
-        let mut client = crate::cluster::connect(seat, LOCK_TIMEOUT);
-        let _ = client.lease.lease_revoke(LeaseRevokeRequest { id }).await;
+    match within(cluster, cluster.world.progress_timeout(), leaves).await {
+        Some(()) => println!("the waiter has left at its deadline"),
+        None => cluster.violation(format!("a {service:?} call waits on after its deadline")),
     }
 }

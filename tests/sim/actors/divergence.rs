@@ -1,27 +1,27 @@
 //! One member's state differs from the others', with correct checksums. It must leave service, keep
 //! that state through any fault, and save a copy of it before it takes the majority's.
+//!
+//! It runs alone, because the member serves its wrong state until it notices. The recorded clients
+//! would rightly call that a violation.
 
-use super::{Actor, Phase};
-use crate::checks::{self, REQUEST_TIMEOUT, RETRY_DELAY};
-use crate::cluster::{Cluster, client_url, connect, directory, metric, name, request, until_ok};
-use crate::scenario::episode;
-use crate::world::MISSED_WRITES;
-use rusd::pb::repair::AcceptMajorityRequest;
-use rusd::pb::repair::repair_client::RepairClient;
+use super::Loner;
+use crate::checks;
+use crate::cluster::{Cluster, directory, name};
+use crate::episodes::{Demand, episode};
+use crate::operator::Task;
+use crate::requests::{REQUEST_TIMEOUT, RETRY_DELAY, connect, metric, request, until_ok};
+use crate::world::{Feature, MISSED_WRITES};
 use rusd_sim::protocol::Command;
 use rusd_storage::command::Put;
-use rusd_testkit::client::channel;
 use rusd_testkit::store::altered::alter_put;
 use tokio::time::{sleep, timeout};
 
-pub const ACTOR: Actor = Actor {
-    name: "divergence",
-    phase: Phase::Afterwards,
-    share: 0.3,
+pub const LONER: Loner = Loner {
+    name: "Divergence",
+    share: 0.15,
     prepare: |world| {
         // Until it notices, the member would call a continuous backup damaged.
-        let has_backup = world.flags.iter().any(|flag| flag.starts_with(crate::backup::FLAG));
-        let suits = world.members >= 3 && !world.has_wal_dir && !has_backup;
+        let suits = !world.has(Feature::WalDir) && !world.has(Feature::ContinuousBackup);
         world.flags.extend(suits.then(|| "--corrupt-check-time=10s".into()));
         suits
     },
@@ -35,7 +35,7 @@ const WRONG: &str = "what only one member has";
 async fn run(cluster: &Cluster) {
     let seat = cluster.victim().await;
     let state = &cluster.seats[seat];
-    if cluster.members().len() < 3 || !diverge(cluster, seat).await {
+    if cluster.voters().len() < 3 || !diverge(cluster, seat).await {
         return checks::recovery(cluster).await;
     }
     let is_detected = async {
@@ -50,12 +50,12 @@ async fn run(cluster: &Cluster) {
     state.is_in_transition.set(true);
     let others_write = async {
         loop {
-            let _ = checks::write(cluster.pick(&cluster.members())).await;
+            let _ = checks::write(cluster.pick(&cluster.voters())).await;
             sleep(RETRY_DELAY).await;
         }
     };
     tokio::select! {
-        () = episode(cluster, false) => {}
+        () = episode(cluster, Demand::Progress) => {}
         () = others_write => {}
     }
     if cluster.chance(0.5) {
@@ -72,7 +72,7 @@ async fn run(cluster: &Cluster) {
     }
     // A restart forgets the decision, and the operator repeats it.
     while read().await.is_err() {
-        if accept_majority(seat).await && cluster.chance(0.3) {
+        if accept_majority(cluster, seat).await && cluster.chance(0.3) {
             println!("FAULT PowerCut at {}", name(seat));
             cluster.pause(1).await;
             cluster.stop(seat, Command::PowerCut);
@@ -93,7 +93,7 @@ async fn run(cluster: &Cluster) {
 /// Changes a put in the member's log. That fails if its state on disk already has the put.
 async fn diverge(cluster: &Cluster, seat: usize) -> bool {
     let revision = until_ok(cluster, async |client| client.put(KEY, RIGHT).await).await;
-    checks::writes_through(cluster, &[seat]).await;
+    checks::served_by(cluster, &[seat]).await;
     cluster.stop(seat, Command::Kill);
     // A retry may have written the key twice.
     let change = |put: Put| (put.key == KEY).then(|| Put { value: WRONG.into(), ..put });
@@ -109,22 +109,16 @@ async fn fall_behind(cluster: &Cluster, seat: usize) {
     cluster.stop(seat, Command::Kill);
     // The leader keeps its log for a follower until it takes it for gone.
     sleep(cluster.world.detection_time()).await;
-    let other = cluster.members().into_iter().find(|other| *other != seat).expect("three members");
+    let other = cluster.voters().into_iter().find(|other| *other != seat).expect("three members");
     let writer = connect(other, REQUEST_TIMEOUT);
     futures::future::join_all((0..MISSED_WRITES).map(|_| writer.put("other/alive", "yes"))).await;
     sleep(cluster.world.election_timeout * 3).await;
     cluster.restart(seat);
 }
 
-async fn accept_majority(seat: usize) -> bool {
-    let accepted = request(seat, REQUEST_TIMEOUT, async |client| {
-        let member_id = client.status().await?.header.unwrap_or_default().member_id;
-        let mut service = RepairClient::new(channel(&client_url(seat), REQUEST_TIMEOUT));
-        service.accept_majority(AcceptMajorityRequest { member_id }).await.map(drop)
-    })
-    .await;
-    println!("accept-majority at {}: {accepted:?}", name(seat));
-    accepted.is_ok()
+async fn accept_majority(cluster: &Cluster, seat: usize) -> bool {
+    let line = format!("accept-majority {}", name(seat));
+    Task::new(cluster, &line, &[seat]).attempt().await.is_some_and(|outcome| outcome.is_success())
 }
 
 fn has_kept_copy(seat: usize) -> bool {

@@ -2,51 +2,38 @@
 //! never exceeded, and the refusals end with the limits. That the members agree on each refusal
 //! follows from their equal hashes.
 
-use super::ledger::{Ledger, Outcome};
-use super::{Actor, Phase};
-use crate::checks::{REQUEST_TIMEOUT, RETRY_DELAY};
-use crate::cluster::{Cluster, Connections, client_url, name, until_ok};
-use crate::membership::Change;
+use crate::cluster::{Cluster, name};
+use crate::ledger::{Ledger, Outcome};
+use crate::requests::{REQUEST_TIMEOUT, RETRY_DELAY, any_voter, channel_to, connect, until_ok};
 use futures::future::join_all;
 use rusd::pb::limits::limits_client::LimitsClient;
 use rusd::pb::limits::{Kind, Limit, RemoveRequest, SetRequest};
-use rusd_testkit::client::channel;
 use std::time::Duration;
 use tokio::time::sleep;
-
-pub const ACTOR: Actor = Actor {
-    name: "limits",
-    phase: Phase::DuringFaults,
-    share: 0.25,
-    prepare: |world| {
-        // A snapshot file holds no limits.
-        world.changes.retain(|change| !matches!(change, Change::Restore));
-        true
-    },
-    run: |cluster| Box::pin(run(cluster)),
-};
 
 const WRITERS: usize = 2;
 const SIZE_LIMIT: usize = 6000;
 const WRITES_PER_SEC: u64 = 2;
 
-async fn run(cluster: &Cluster) {
-    let ledger = Ledger::new("other/limited/");
+pub async fn run(cluster: &Cluster) {
+    let ledger = Ledger::new(format!("other/limited/{}/", cluster.actors.generation()));
     let limits =
         [(Kind::Size, SIZE_LIMIT as u64), (Kind::Writes, WRITES_PER_SEC)].map(|(kind, most)| {
-            Limit { kind: kind.into(), prefix: ledger.prefix.into(), most, ..Limit::default() }
+            Limit {
+                kind: kind.into(),
+                prefix: ledger.prefix.clone().into(),
+                most,
+                ..Limit::default()
+            }
         });
-    let service = || {
-        LimitsClient::new(channel(&client_url(cluster.pick(&cluster.members())), REQUEST_TIMEOUT))
-    };
+    let service = || LimitsClient::new(channel_to(cluster.pick(&cluster.voters())));
     until_ok(cluster, async |_| service().set(SetRequest { limits: limits.to_vec() }).await).await;
-    let connections = Connections::new(cluster);
     let write = async |_| {
         let mut refusals = 0;
-        while !cluster.are_faults_over.get() {
-            let outcome = ledger.put(connections.any(cluster), cluster.between(1..400)).await;
+        while !cluster.actors.are_faults_over() {
+            let outcome = ledger.put(any_voter(cluster), cluster.between(1..400)).await;
             refusals += usize::from(outcome == Outcome::Refused);
-            sleep(cluster.between(Duration::ZERO..RETRY_DELAY * 4)).await;
+            sleep(cluster.between(Duration::ZERO..RETRY_DELAY * 8)).await;
         }
         refusals
     };
@@ -66,12 +53,12 @@ async fn run(cluster: &Cluster) {
         }
     })
     .await;
-    for seat in cluster.members() {
+    for seat in cluster.voters() {
         // The read waits until this member knows of the removal.
-        let client = crate::cluster::connect(seat, REQUEST_TIMEOUT);
+        let client = connect(seat, REQUEST_TIMEOUT);
         if client.get("other/alive").await.is_ok()
             && client
-                .put("other/limited/large", vec![0; SIZE_LIMIT * 2])
+                .put(format!("{}large", ledger.prefix), vec![0; SIZE_LIMIT * 2])
                 .await
                 .is_err_and(|status| status.code() == tonic::Code::ResourceExhausted)
         {

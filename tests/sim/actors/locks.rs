@@ -2,10 +2,9 @@
 //! any member with the same lease, and may cancel the old call only after that. Their leases
 //! outlast the run, so a client holds from its successful call until it first tries to release.
 
-use super::{Actor, Phase};
-use crate::checks::{REQUEST_TIMEOUT, RETRY_DELAY};
-use crate::cluster::{Cluster, Connections, name, request_over};
+use crate::cluster::{Cluster, name};
 use crate::leases;
+use crate::requests::{REQUEST_TIMEOUT, RETRY_DELAY, any_voter, request, request_over};
 use futures::future::join_all;
 use rusd::pb::etcdserverpb::{LeaseGrantRequest, RangeRequest};
 use rusd_testkit::client::Client;
@@ -18,32 +17,20 @@ use tonic::Request;
 const CONTENDERS: usize = 3;
 /// Below the ids of `leases.rs`.
 const FIRST_LEASE: i64 = 1 << 29;
+const LEASES_PER_GENERATION: i64 = 1 << 20;
 const TTL_SECS: i64 = 100_000;
 
-pub const ACTOR: Actor = Actor {
-    name: "locks",
-    phase: Phase::DuringFaults,
-    share: 0.5,
-    prepare: |_| true,
-    run: |cluster| Box::pin(run(cluster)),
-};
-
-async fn run(cluster: &Cluster) {
-    let contest = Contest {
-        cluster,
-        connections: Connections::new(cluster),
-        holders: Default::default(),
-        next_lease: Cell::new(FIRST_LEASE),
-    };
+pub async fn run(cluster: &Cluster) {
+    let first = FIRST_LEASE + LEASES_PER_GENERATION * cluster.actors.generation() as i64;
+    // A holder of an earlier generation never releases.
+    leases::revoke_long(cluster, |id| (FIRST_LEASE..first).contains(&id)).await;
+    let contest = Contest { cluster, holders: Default::default(), next_lease: Cell::new(first) };
     let services = SERVICES.repeat(CONTENDERS).into_iter();
     join_all(services.map(|service| contest.contend(service))).await;
-    // A grant of unknown outcome may have left a lease.
-    join_all((FIRST_LEASE..contest.next_lease.get()).map(|id| contest.revoke(id))).await;
 }
 
 struct Contest<'a> {
     cluster: &'a Cluster,
-    connections: Connections,
     /// The holder's lease, for each service.
     holders: [Cell<Option<i64>>; SERVICES.len()],
     next_lease: Cell<i64>,
@@ -59,7 +46,7 @@ impl Contest<'_> {
                 None => sleep(cluster.world.election_timeout).await,
             }
         };
-        while !self.cluster.are_faults_over.get() {
+        while !self.cluster.actors.are_faults_over() {
             let held = self.acquire(service, lease).await;
             if let Some(other) = holder.replace(Some(lease)) {
                 cluster.violation(format!("{service:?}: {lease:x} and {other:x} both hold it"));
@@ -75,15 +62,19 @@ impl Contest<'_> {
                 sleep(RETRY_DELAY).await;
             }
             if let Some(waiter) = expired {
-                match waiter.await.expect("no panic") {
-                    Ok(held) => cluster.violation(format!("{held:?} is acquired without a lease")),
-                    Err(status) => println!(
+                // A power cut leaves its connection silent.
+                match timeout(REQUEST_TIMEOUT, waiter).await.map(|it| it.expect("no panic")) {
+                    Err(_) => {}
+                    Ok(Ok(held)) => {
+                        cluster.violation(format!("{held:?} is acquired without a lease"))
+                    }
+                    Ok(Err(status)) => println!(
                         "{service:?} refused a waiter without a lease: {}",
                         status.message()
                     ),
                 }
             }
-            sleep(cluster.between(Duration::ZERO..Duration::from_secs(1))).await;
+            sleep(cluster.between(Duration::ZERO..Duration::from_secs(3))).await;
         }
         // A call that was cancelled late may have left a key.
         self.revoke(lease).await;
@@ -129,12 +120,12 @@ impl Contest<'_> {
 
     /// Demands the holder's key from any member: serializably at a revision, or linearizably at 0.
     async fn check_key(&self, held: &Held, revision: i64) {
-        let seat = self.cluster.pick(&self.cluster.members());
+        let seat = self.cluster.pick(&self.cluster.voters());
         let key = held.leader.key.clone();
         let range =
             RangeRequest { key, revision, serializable: revision > 0, ..Default::default() };
         let read = async |mut client: Client| client.kv.range(range).await;
-        let fault = match request_over(self.connections.to(seat), self.wait_time(), read).await {
+        let fault = match request(seat, self.wait_time(), read).await {
             Ok(found) if found.get_ref().kvs.is_empty() => "the holder has lost its key".into(),
             Err(error) if error.contains("future revision") => error,
             _ => return,
@@ -146,7 +137,8 @@ impl Contest<'_> {
     async fn grant(&self) -> Option<i64> {
         let id = self.next_lease.replace(self.next_lease.get() + 1);
         let mut client = self.client();
-        client.lease.lease_grant(LeaseGrantRequest { ttl: TTL_SECS, id }).await.ok().map(|_| id)
+        let grant = client.lease.lease_grant(LeaseGrantRequest { ttl: TTL_SECS, id });
+        timeout(REQUEST_TIMEOUT, grant).await.ok()?.ok().map(|_| id)
     }
 
     async fn revoke(&self, id: i64) {
@@ -156,12 +148,12 @@ impl Contest<'_> {
     }
 
     fn client(&self) -> Client {
-        self.connections.any(self.cluster)
+        any_voter(self.cluster)
     }
 
     /// How long a client waits for a call: from a part of a commit to several elections.
     fn wait_time(&self) -> Duration {
-        if self.cluster.are_faults_over.get() {
+        if self.cluster.actors.are_faults_over() {
             return REQUEST_TIMEOUT;
         }
         let longest = self.cluster.pick(&[10, 300, 1000, 3000, 6000]);

@@ -1,138 +1,157 @@
-//! The workloads that only some seeds have. Each is a file with its clients and its property, and a
-//! line in [`ACTORS`].
+//! The workloads that only some seeds have. Each is a file with its clients and its property.
+//!
+//! An actor belongs to a [`Feature`], and runs beside the faults and the operations. A lost history
+//! voids what it has observed, so it begins anew in each *generation*. A few actors need quiet, and
+//! run alone at the end. Their files say why.
 
-mod addresses;
-mod administration;
-mod certificates;
 mod client_links;
-mod copier;
 mod crowd;
 mod divergence;
-mod ledger;
+mod flapping;
 mod limits;
 mod locks;
 mod overload;
 mod pods;
-mod priorities;
-mod quota;
-mod raises;
 mod scheduled_backups;
-mod sleepers;
-mod standbys;
 mod users;
 
+pub use scheduled_backups::{add_flags, check as check_scheduled_backups};
+
 use crate::cluster::Cluster;
-use crate::world::World;
-use futures::future::{LocalBoxFuture, join_all};
+use crate::requests::RETRY_DELAY;
+use crate::world::{Feature, World};
+use futures::future::{LocalBoxFuture, join_all, maybe_done};
 use rand::RngExt;
 use rand::rngs::StdRng;
-use std::time::Duration;
+use std::cell::{Cell, RefCell};
+use std::pin::pin;
+use tokio::sync::watch;
 
-/// Those of one phase that run in turn do so in this order.
-const ACTORS: &[Actor] = &[
-    users::ACTOR,
-    locks::ACTOR,
-    limits::ACTOR,
-    crowd::ACTOR,
-    scheduled_backups::ACTOR,
-    client_links::ACTOR,
-    certificates::ACTOR,
-    addresses::ACTOR,
-    sleepers::ACTOR,
-    divergence::ACTOR,
-    raises::ACTOR,
-    quota::ACTOR,
-    administration::ACTOR,
-    copier::ACTOR,
-    priorities::ACTOR,
-    standbys::ACTOR,
-    overload::ACTOR,
-    pods::ACTOR,
+type Run = for<'a> fn(&'a Cluster) -> LocalBoxFuture<'a, ()>;
+
+/// Each ends soon after [`Actors::are_faults_over`].
+const ACTORS: &[(Feature, Run)] = &[
+    (Feature::Users, |cluster| Box::pin(users::run(cluster))),
+    (Feature::Locks, |cluster| Box::pin(locks::run(cluster))),
+    (Feature::Limits, |cluster| Box::pin(limits::run(cluster))),
+    (Feature::Crowd, |cluster| Box::pin(crowd::run(cluster))),
+    (Feature::ClientLinks, |cluster| Box::pin(client_links::run(cluster))),
+    (Feature::ScheduledBackups, |cluster| Box::pin(scheduled_backups::run(cluster))),
+    (Feature::ContinuousBackup, |cluster| Box::pin(crate::backup::witness(cluster))),
 ];
 
-#[derive(Clone, Copy, Debug, PartialEq)]
-pub enum Phase {
-    /// Beside the episodes of faults and the recorded clients. It ends soon after
-    /// [`Cluster::are_faults_over`] is set.
-    DuringFaults,
-    /// Alone, once the clients' history is checked. It finds a healthy cluster, and leaves one.
-    Afterwards,
-    /// After all other checks.
-    Last,
-}
+/// They run in this order.
+const LONERS: &[Loner] = &[divergence::LONER, flapping::LONER, overload::LONER, pods::LONER];
 
-#[derive(Debug)]
-pub struct Actor {
+/// An actor that runs alone. It finds a healthy cluster, and leaves one.
+pub struct Loner {
     pub name: &'static str,
-    pub phase: Phase,
     /// In which share of the suitable worlds it runs.
     pub share: f64,
     /// Returns whether the world suits it, and in that case adds what it needs.
     pub prepare: fn(&mut World) -> bool,
-    pub run: for<'a> fn(&'a Cluster) -> LocalBoxFuture<'a, ()>,
+    pub run: Run,
 }
 
-/// Chooses the actors of a world.
-pub fn add_to(world: &mut World, random: &mut StdRng) {
-    for actor in ACTORS {
-        if random.random_bool(actor.share) && (actor.prepare)(world) {
-            world.actors.push(actor);
+#[derive(Default)]
+pub struct Actors {
+    /// How many operations keep the actors from running.
+    suspensions: watch::Sender<usize>,
+    generation: Cell<usize>,
+    are_faults_over: Cell<bool>,
+    scheduled_backups: RefCell<scheduled_backups::Seen>,
+}
+
+/// The actors run again when it is dropped.
+pub struct Suspension<'a>(&'a Actors);
+
+impl Drop for Suspension<'_> {
+    fn drop(&mut self) {
+        self.0.suspensions.send_modify(|count| *count -= 1);
+    }
+}
+
+impl Actors {
+    /// Cancels the present generation.
+    pub fn suspend(&self) -> Suspension<'_> {
+        self.suspensions.send_modify(|count| *count += 1);
+        Suspension(self)
+    }
+
+    /// An actor's keys and IDs contain it, because an earlier generation may have left some.
+    pub fn generation(&self) -> usize {
+        self.generation.get()
+    }
+
+    /// Whether the faults and the operations have ended, and the cluster has recovered from them.
+    pub fn are_faults_over(&self) -> bool {
+        self.are_faults_over.get()
+    }
+
+    pub async fn faults_end(&self) {
+        while !self.are_faults_over() {
+            tokio::time::sleep(RETRY_DELAY).await;
+        }
+    }
+
+    /// Runs the world's actors beside `life`, after which the cluster must have recovered.
+    pub async fn run_beside(&self, cluster: &Cluster, life: impl Future<Output = ()>) {
+        let running = RefCell::new(Vec::new());
+        let generations = async {
+            let mut suspensions = self.suspensions.subscribe();
+            loop {
+                drop(suspensions.wait_for(|count| *count == 0).await);
+                self.generation.update(|generation| generation + 1);
+                running.take();
+                let actors = ACTORS.iter().filter(|(feature, _)| cluster.world.has(*feature));
+                let actors = join_all(actors.map(async |(feature, run)| {
+                    running.borrow_mut().push(*feature);
+                    run(cluster).await;
+                    running.borrow_mut().retain(|other| other != feature);
+                }));
+                tokio::select! {
+                    biased;
+                    _ = suspensions.changed() => {}
+                    _ = futures::future::join(actors, self.faults_end()) => return,
+                }
+            }
+        };
+        let mut generations = pin!(maybe_done(generations));
+        tokio::select! {
+            () = life => {}
+            () = &mut generations => unreachable!("they wait for the end of the faults"),
+        }
+        self.are_faults_over.set(true);
+        if tokio::time::timeout(cluster.world.progress_timeout() * 6, generations).await.is_err() {
+            cluster.violation(format!("{:?} are stuck after the faults", running.borrow()));
         }
     }
 }
 
-/// Reduces a world to one actor, or to `none`, so that its seeds are quick. Returns whether the
-/// world suits that actor.
-pub fn focus_on(world: &mut World, name: &str) -> bool {
-    let chosen = ACTORS.iter().find(|actor| actor.name == name);
-    assert!(chosen.is_some() || name == "none", "no actor {name}");
-    // The recorded clients cannot log in without `users`.
-    for actor in ACTORS.iter().filter(|actor| [users::ACTOR.name, name].contains(&actor.name)) {
-        if (actor.prepare)(world) {
-            world.actors.push(actor);
-        }
+/// Chooses the actors that run alone. With a focus, those are the ones that it names.
+pub fn choose_loners(
+    world: &mut World,
+    focus: &[&str],
+    random: &mut StdRng,
+) -> Vec<&'static Loner> {
+    let is_chosen = |loner: &&Loner| match focus {
+        [] => random.random_bool(loner.share),
+        names => names.contains(&loner.name),
+    };
+    let chosen = Vec::from_iter(LONERS.iter().filter(is_chosen));
+    if !chosen.is_empty() && !focus.is_empty() {
+        world.steps.clear();
     }
-    if chosen.is_some_and(|actor| actor.phase != Phase::DuringFaults) {
-        world.duration = Duration::ZERO;
-    }
-    chosen.is_none() || world.actors.iter().any(|actor| actor.name == name)
+    chosen.into_iter().filter(|loner| (loner.prepare)(world)).collect()
 }
 
-fn of_phase(cluster: &Cluster, phase: Phase) -> impl Iterator<Item = &&'static Actor> {
-    cluster.world.actors.iter().filter(move |actor| actor.phase == phase)
+pub fn loner_names() -> impl Iterator<Item = &'static str> {
+    LONERS.iter().map(|loner| loner.name)
 }
 
-/// Runs actors beside `faults`, after which the cluster must have recovered.
-pub async fn run_during(cluster: &Cluster, faults: impl Future<Output = ()>) {
-    let running = std::cell::RefCell::new(Vec::new());
-    let actors = join_all(of_phase(cluster, Phase::DuringFaults).map(async |actor| {
-        running.borrow_mut().push(actor.name);
-        (actor.run)(cluster).await;
-        running.borrow_mut().retain(|name| *name != actor.name);
-    }));
-    let mut actors = std::pin::pin!(futures::future::maybe_done(actors));
-    let mut faults = std::pin::pin!(faults);
-    tokio::select! {
-        () = &mut faults => {}
-        () = &mut actors => faults.await,
-    }
-    cluster.are_faults_over.set(true);
-    let timeout = cluster.world.progress_timeout() * 3;
-    if !cluster.has_violations() && tokio::time::timeout(timeout, actors).await.is_err() {
-        cluster.violation(format!("{:?} are stuck after the faults", running.borrow()));
-    }
-}
-
-/// Runs the actors of a later phase in turn.
-pub async fn run_in_turn(cluster: &Cluster, phase: Phase) {
-    for actor in of_phase(cluster, phase) {
-        if cluster.has_violations() {
-            return;
-        }
-        println!("ACTOR {}", actor.name);
-        let timeout = cluster.world.progress_timeout() * 10;
-        if tokio::time::timeout(timeout, (actor.run)(cluster)).await.is_err() {
-            cluster.violation(format!("{} is stuck", actor.name));
-        }
+pub async fn run_alone(cluster: &Cluster, loners: &[&Loner]) {
+    for loner in loners {
+        println!("ACTOR {}", loner.name);
+        cluster.within(10, loner.name, (loner.run)(cluster)).await;
     }
 }

@@ -1,10 +1,14 @@
 //! A phase in which writers that retry offer far more than the slow disks can take. Most of what is
 //! applied must be acknowledged, small writes must get through, and the leader must stay.
+//!
+//! It runs alone, because any other fault may rightly waste writes or end the term.
 
-use super::{Actor, Phase};
+use super::Loner;
 use crate::checks;
-use crate::cluster::{Cluster, connect, request, request_over};
+use crate::cluster::Cluster;
 use crate::faults;
+use crate::requests::{connect, request, request_over};
+use crate::world::Feature;
 use rusd_sim::protocol::{Disk, MILLISECOND};
 use rusd_testkit::values::incompressible;
 use std::cell::Cell;
@@ -16,16 +20,19 @@ const DURATION: Duration = Duration::from_secs(20);
 const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// It takes as long as several other runs.
-pub const ACTOR: Actor = Actor {
-    name: "overload",
-    phase: Phase::Last,
-    share: 0.08,
-    prepare: |world| !world.has_mixed_timeouts && world.election_timeout >= Duration::from_secs(1),
+pub const LONER: Loner = Loner {
+    name: "Overload",
+    share: 0.03,
+    prepare: |world| {
+        !world.has(Feature::Priorities)
+            && !world.has_mixed_timeouts
+            && world.election_timeout >= Duration::from_secs(1)
+    },
     run: |cluster| Box::pin(run(cluster)),
 };
 
 async fn run(cluster: &Cluster) {
-    let members = cluster.members();
+    let members = cluster.voters();
     if members.len() > 3 {
         return;
     }

@@ -4,12 +4,16 @@
 //! No pod serves a client before authentication is on. A pod whose peers are silent neither starts
 //! a cluster nor restores a snapshot, so every acknowledged write stays. Once all volumes are
 //! lost, all pods restore the snapshot, also if that is interrupted.
+//!
+//! It runs alone, because it has a cluster of its own.
 
-use super::{Actor, Phase};
-use crate::checks::{self, REQUEST_TIMEOUT, RETRY_DELAY};
-use crate::cluster::{Cluster, POD_SEATS, directory, host, name, request, until_ok_at};
+use super::Loner;
+use crate::checks;
+use crate::cluster::{Cluster, POD_SEATS, directory, host, name};
 use crate::names::host_name;
-use crate::security::{self, Tokens};
+use crate::requests::{REQUEST_TIMEOUT, RETRY_DELAY, disconnect, request, until_ok_at};
+use crate::security;
+use crate::world::Feature;
 use futures::future::join_all;
 use rusd::pb::etcdserverpb::AuthStatusRequest;
 use rusd_sim::protocol::{Command, Disk, MILLISECOND, Machine, Names, address};
@@ -17,12 +21,11 @@ use std::fs;
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
 
-pub const ACTOR: Actor = Actor {
-    name: "pods",
-    phase: Phase::Last,
-    share: 1.0,
-    // It has a cluster of its own, and needs only the world's CA.
-    prepare: |world| world.tokens == Some(Tokens::Signed),
+pub const LONER: Loner = Loner {
+    name: "Pods",
+    share: 0.15,
+    // It needs only the world's CA.
+    prepare: |world| world.has(Feature::Users),
     run: |cluster| Box::pin(run(cluster)),
 };
 
@@ -51,6 +54,7 @@ fn start(cluster: &Cluster, seat: usize) {
         let (name, value) = flag[2..].split_once('=').expect("each flag has a value");
         format!("ETCD_{}={value}", name.to_uppercase().replace('-', "_"))
     });
+    disconnect(seat);
     cluster.execute(Command::Start(host(seat), Machine::default(), variables.collect()));
 }
 
@@ -148,7 +152,7 @@ async fn expect_key(cluster: &Cluster, key: &str) {
 }
 
 async fn run(cluster: &Cluster) {
-    (0..cluster.seats.len()).for_each(|seat| cluster.stop(seat, Command::Kill));
+    (0..cluster.seats.len()).for_each(|seat| cluster.retire(seat, Command::Kill));
     fs::create_dir(SNAPSHOTS).expect("the real disk works");
     let records = POD_SEATS.map(|seat| (host_name(seat), vec![host(seat)])).into();
     cluster.execute(Command::Names(Names { records, silent_servers: 0 }));

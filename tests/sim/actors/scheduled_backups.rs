@@ -1,53 +1,75 @@
 //! Every member saves snapshots on a schedule. A file with a final name is complete whenever it is
-//! looked at, also after a power cut, and `rusd restore` accepts it.
+//! looked at, also after a power cut. It has a state that the cluster had, and `rusd restore`
+//! accepts it.
 
-use super::{Actor, Phase};
+use crate::backup::logged_keys;
 use crate::cluster::{Cluster, directory};
-use rusd_etcdfiles::bolt::check_digest;
+use crate::operator;
+use crate::world::{Feature, World};
+use rusd_testkit::linearizability::history::State;
+use rusd_testkit::linearizability::lineage::{Era, eras_with};
+use rusd_testkit::linearizability::wire::Range;
 use std::collections::BTreeSet;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-pub const ACTOR: Actor = Actor {
-    name: "scheduled_backups",
-    phase: Phase::DuringFaults,
-    share: 0.2,
-    prepare: |world| {
-        let flags = ["dir=backups", "by=all", "keep=2", "interval=15s"];
-        world.flags.extend(flags.map(|flag| format!("--rusd-backup-{flag}")));
-        true
-    },
-    run: |cluster| Box::pin(run(cluster)),
-};
-
-const POLL_INTERVAL: Duration = Duration::from_millis(300);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 const COPY: &str = "../scheduled.db";
 
-async fn run(cluster: &Cluster) {
-    // Each file is read once for each process of its member.
-    let mut checked = BTreeSet::new();
-    while !cluster.are_faults_over.get() {
+#[derive(Default)]
+pub struct Seen {
+    /// Each file is read once for each process of its member.
+    checked: BTreeSet<(PathBuf, usize)>,
+    states: Vec<(PathBuf, i64, State)>,
+}
+
+pub fn add_flags(world: &mut World) {
+    if world.has(Feature::ScheduledBackups) {
+        let flags = ["dir=backups", "by=all", "keep=2", "interval=20s"];
+        world.flags.extend(flags.map(|flag| format!("--rusd-backup-{flag}")));
+    }
+}
+
+pub async fn run(cluster: &Cluster) {
+    while !cluster.actors.are_faults_over() {
         for (seat, state) in cluster.seats.iter().enumerate() {
-            for file in files(seat)
-                .into_iter()
-                .filter(|file| checked.insert((file.clone(), state.starts.get())))
-            {
-                if !check_digest(&file).is_ok_and(|has_digest| has_digest) {
-                    return cluster.violation(format!("the backup {} is damaged", file.display()));
+            let mut seen = cluster.actors.scheduled_backups.borrow_mut();
+            for file in files(seat) {
+                if !seen.checked.insert((file.clone(), state.starts.get())) {
+                    continue;
+                }
+                match read(&file) {
+                    Ok((revision, keys)) => seen.states.push((file.clone(), revision, keys)),
+                    Err(error) => cluster.violation(format!("{}: {error}", file.display())),
                 }
                 std::fs::copy(file, COPY).expect("the real disk works");
             }
         }
         tokio::time::sleep(POLL_INTERVAL).await;
     }
-    if checked.is_empty() {
-        return;
+    if Path::new(COPY).exists() {
+        let restore =
+            operator::words(&format!("restore --other-members {COPY} --data-dir=restored"));
+        match operator::run(cluster, None, restore).await.is_success() {
+            true => println!("a scheduled backup was restored"),
+            false => cluster.violation("a scheduled backup cannot be restored"),
+        }
     }
-    let restore = ["restore", "--other-members", COPY, "--data-dir=restored"];
-    match cluster.run_tool(restore.map(String::from).into()).await {
-        (Some(0), _) => println!("a scheduled backup was restored"),
-        (_, output) => {
-            cluster.violation(format!("a scheduled backup cannot be restored: {output}"))
+}
+
+fn read(file: &Path) -> Result<(i64, State), Box<dyn std::error::Error>> {
+    if !rusd_etcdfiles::bolt::check_digest(file)? {
+        return Err("it has no digest".into());
+    }
+    let Range { from, to } = Range::logged();
+    let found = rusd::backup::keys::find(file, from.as_bytes(), to.as_bytes(), 0)?;
+    Ok((found.revision, logged_keys(found)?))
+}
+
+pub fn check(cluster: &Cluster, eras: &[Era]) {
+    for (file, revision, keys) in &cluster.actors.scheduled_backups.borrow().states {
+        if eras_with(eras, *revision, keys).is_some_and(|eras| eras.is_empty()) {
+            cluster.violation(format!("{} has keys that {revision} never had", file.display()));
         }
     }
 }

@@ -14,10 +14,9 @@
 //! The last row is etcd's weaker rule: a member that lags uses the permissions that it knows. A
 //! watch is checked only when it is created, so its events are not.
 
-use super::{Actor, Phase};
-use crate::checks::{REQUEST_TIMEOUT, RETRY_DELAY};
-use crate::cluster::{Cluster, Connections, name, request_over, until_ok};
-use crate::security::{self, Tokens, permission};
+use crate::cluster::{Cluster, name};
+use crate::requests::{REQUEST_TIMEOUT, RETRY_DELAY, any_voter, request, request_over, until_ok};
+use crate::security::permission;
 use futures::future::join_all;
 use rusd::pb::etcdserverpb::watch_request::RequestUnion;
 use rusd::pb::etcdserverpb::{self as pb, ResponseHeader};
@@ -27,15 +26,7 @@ use std::time::Duration;
 use tokio::time::sleep;
 use tonic::{Request, Status};
 
-pub const ACTOR: Actor = Actor {
-    name: "users",
-    phase: Phase::DuringFaults,
-    share: 1.0,
-    prepare: |world| world.tokens.is_some(),
-    run: |cluster| Box::pin(run(cluster)),
-};
-
-const CLIENTS: usize = 3;
+const CLIENTS: usize = 2;
 const PASSWORD: &str = "first";
 const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
 
@@ -58,7 +49,6 @@ enum Probe {
 
 struct Round<'a> {
     cluster: &'a Cluster,
-    connections: &'a Connections,
     /// Of the user, of its role, and the start of its keys.
     name: String,
     revocation: Revocation,
@@ -71,21 +61,14 @@ struct Round<'a> {
     token: RefCell<Option<String>>,
 }
 
-async fn run(cluster: &Cluster) {
+pub async fn run(cluster: &Cluster) {
     use Revocation::*;
-    security::enable_users(cluster).await;
     let enabled_at = until_ok(cluster, async |client| client.put("other/alive", "yes").await).await;
-    let connections = Connections::new(cluster);
-    let mut revocations = vec![RevokePermission, RevokeRole, DeleteRole, DeleteUser];
-    // The previous release accepts a simple token for a moment after its password has changed.
-    if !cluster.world.has_former_members || cluster.world.tokens != Some(Tokens::Simple) {
-        revocations.push(ChangePassword);
-    }
-    for number in (0..).take_while(|_| !cluster.are_faults_over.get()) {
+    let revocations = [RevokePermission, RevokeRole, DeleteRole, DeleteUser, ChangePassword];
+    for number in (0..).take_while(|_| !cluster.actors.are_faults_over()) {
         let round = Round {
             cluster,
-            connections: &connections,
-            name: format!("other/users/{number}/"),
+            name: format!("other/users/{}-{number}/", cluster.actors.generation()),
             revocation: cluster.pick(&revocations),
             enabled_at,
             is_grant_sent: Cell::new(false),
@@ -97,7 +80,7 @@ async fn run(cluster: &Cluster) {
             _ = join_all((0..CLIENTS).map(|_| round.keep_probing())) => {}
         }
         round.check_keys().await;
-        sleep(cluster.between(RETRY_DELAY..Duration::from_secs(2))).await;
+        sleep(cluster.between(RETRY_DELAY..Duration::from_secs(8))).await;
     }
 }
 
@@ -105,9 +88,8 @@ impl Round<'_> {
     /// A grant with an unknown outcome might commit after the revocation, so it ends the round.
     async fn administer(&self) {
         let cluster = self.cluster;
-        let granted = request_over(self.connections.any(cluster), REQUEST_TIMEOUT, |client| {
-            self.grant(client)
-        });
+        let granted =
+            request_over(any_voter(cluster), REQUEST_TIMEOUT, |client| self.grant(client));
         if granted.await.is_err() {
             return;
         }
@@ -201,7 +183,7 @@ impl Round<'_> {
         let cluster = self.cluster;
         loop {
             sleep(cluster.between(Duration::ZERO..RETRY_DELAY * 2)).await;
-            let seat = cluster.pick(&cluster.members());
+            let seat = cluster.pick(&cluster.voters());
             let began_late = self.revoked_at.get().is_some();
             let token = self.token.borrow().clone().filter(|_| cluster.chance(0.8));
             let Some(token) = token else {
@@ -216,7 +198,7 @@ impl Round<'_> {
                 Probe::Watch,
             ]);
             let send = |client| self.send(client, probe, &token);
-            let Ok(at) = request_over(self.connections.to(seat), PROBE_TIMEOUT, send).await else {
+            let Ok(at) = request(seat, PROBE_TIMEOUT, send).await else {
                 continue;
             };
             let is_late = match probe {
@@ -234,13 +216,15 @@ impl Round<'_> {
     }
 
     async fn log_in(&self, seat: usize, began_late: bool) {
+        let was_standby = self.cluster.standbys().contains(&seat);
         let login = pb::AuthenticateRequest { name: self.name.clone(), password: PASSWORD.into() };
         let send = async |mut client: Client| client.auth.authenticate(login).await;
-        let Ok(response) = request_over(self.connections.to(seat), PROBE_TIMEOUT, send).await
-        else {
+        let Ok(response) = request(seat, PROBE_TIMEOUT, send).await else {
             return;
         };
+        // A standby that is behind goes by the users that it knows.
         if began_late
+            && !was_standby
             && matches!(self.revocation, Revocation::DeleteUser | Revocation::ChangePassword)
         {
             self.cluster.violation(format!(

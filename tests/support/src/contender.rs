@@ -28,8 +28,18 @@ impl Service {
     }
 
     /// Calls Lock or Campaign with this lease and its metadata.
-    pub async fn acquire(self, mut client: Client, lease: Request<i64>) -> Result<Held, Status> {
-        let name = self.name().into();
+    pub async fn acquire(self, client: Client, lease: Request<i64>) -> Result<Held, Status> {
+        self.acquire_named(client, self.name(), lease).await
+    }
+
+    /// The same for another lock or election.
+    pub async fn acquire_named(
+        self,
+        mut client: Client,
+        name: String,
+        lease: Request<i64>,
+    ) -> Result<Held, Status> {
+        let name = name.into();
         let (header, leader) = match self {
             Self::Lock => {
                 let request = lease.map(|lease| LockRequest { name, lease });

@@ -15,10 +15,12 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Mutex;
 use std::time::Duration;
+use tokio::time::timeout;
 
 const STEP_INTERVAL: Duration = Duration::from_millis(150);
 /// A watch that is silent for this long moves to another member.
 const WATCH_TIMEOUT: Duration = Duration::from_secs(3);
+const CHANGE_TIMEOUT: Duration = Duration::from_secs(4);
 /// The ids of this module's leases begin here.
 const FIRST_LEASE: i64 = 0x7700_0000_0000;
 
@@ -46,8 +48,8 @@ enum Applied {
 }
 
 impl Applied {
-    fn of(header: Result<Option<ResponseHeader>, tonic::Status>) -> Self {
-        header.ok().flatten().map_or(Self::Unknown, |header| Self::At(header.revision))
+    fn of(header: Option<ResponseHeader>) -> Self {
+        header.map_or(Self::Unknown, |header| Self::At(header.revision))
     }
 
     fn is_by(self, revision: i64) -> Option<bool> {
@@ -61,15 +63,26 @@ impl Applied {
 
 #[derive(Default)]
 pub struct Witness {
+    /// What it adds to the numbers in the IDs and names of its leases and users.
+    offset: usize,
     stretches: Mutex<Vec<Stretch>>,
     /// Creation and deletion, by number. Even numbers are leases, and odd ones users.
     entities: Mutex<Vec<[Applied; 2]>>,
 }
 
 impl Witness {
+    /// A witness whose leases and users differ from those of other generations.
+    pub fn of_generation(generation: usize) -> Self {
+        Self { offset: generation * 1_000_000, ..Self::default() }
+    }
+
     /// Records until it is dropped.
     pub async fn run(&self, urls: &[String]) {
-        tokio::join!(self.watch(urls), self.change_leases_and_users(urls));
+        let clients = Vec::from_iter(urls.iter().map(|url| Client::new(url)));
+        let mut clients = clients.into_iter().cycle();
+        let changes =
+            self.change_leases_and_users(|| clients.next().expect("a URL"), STEP_INTERVAL);
+        tokio::join!(self.watch(urls), changes);
     }
 
     /// The newest recorded revision.
@@ -103,8 +116,7 @@ impl Witness {
             tokio_stream::StreamExt::chain(tokio_stream::once(request), tokio_stream::pending());
         let mut stream = client.watch.watch(requests).await.ok()?.into_inner();
         loop {
-            let response =
-                tokio::time::timeout(WATCH_TIMEOUT, stream.message()).await.ok()?.ok()??;
+            let response = timeout(WATCH_TIMEOUT, stream.message()).await.ok()?.ok()??;
             *is_compacted = response.compact_revision > 0;
             if response.canceled || *is_compacted {
                 return None;
@@ -115,30 +127,23 @@ impl Witness {
     }
 
     /// Deletes two of every three, so that some of each kind are alive at all times.
-    async fn change_leases_and_users(&self, urls: &[String]) {
-        let clients: Vec<Client> = urls.iter().map(|url| Client::new(url)).collect();
-        for (number, client) in (0_usize..).zip(clients.iter().cycle()) {
+    pub async fn change_leases_and_users(
+        &self,
+        mut next_client: impl FnMut() -> Client,
+        interval: Duration,
+    ) {
+        for number in 0_usize.. {
+            let client = next_client();
             let old = number.checked_sub(5).filter(|old| old % 3 != 0);
             self.entities.lock().expect("no panic").push([Applied::Never; 2]);
             for (number, step) in [(number, 0)].into_iter().chain(old.map(|old| (old, 1))) {
                 self.entities.lock().expect("no panic")[number][step] = Applied::Unknown;
-                let applied = Applied::of(change(client.clone(), number, step == 0).await);
+                let change = change(client.clone(), self.offset + number, step == 0);
+                let header = timeout(CHANGE_TIMEOUT, change).await.ok().and_then(Result::ok);
+                let applied = Applied::of(header.flatten());
                 self.entities.lock().expect("no panic")[number][step] = applied;
             }
-            tokio::time::sleep(STEP_INTERVAL).await;
-        }
-    }
-
-    /// Revokes the leases that are left.
-    pub async fn revoke_leases(&self, url: &str) {
-        let (client, count) =
-            (Client::long_timeout(url), self.entities.lock().expect("no panic").len());
-        for number in (0..count).step_by(2) {
-            let applied = Applied::of(change(client.clone(), number, false).await);
-            let deleted = &mut self.entities.lock().expect("no panic")[number][1];
-            if matches!(deleted, Applied::Never) {
-                *deleted = applied;
-            }
+            tokio::time::sleep(interval).await;
         }
     }
 
@@ -176,12 +181,14 @@ impl Witness {
         Ok(compared)
     }
 
-    fn compare_entities(&self, state: &Recovered) -> Result<usize, String> {
+    /// Compares the leases and users of a restored point with the record. Returns how many.
+    pub fn compare_entities(&self, state: &Recovered) -> Result<usize, String> {
         let (revision, image, mut compared) = (state.point.revision, &state.image, 0);
         for (number, steps) in self.entities.lock().expect("no panic").iter().enumerate() {
             let [Some(created), Some(deleted)] = steps.map(|step| step.is_by(revision)) else {
                 continue;
             };
+            let number = self.offset + number;
             let exists = match number % 2 {
                 0 => image.leases.iter().any(|lease| lease.id == FIRST_LEASE + number as i64),
                 _ => {

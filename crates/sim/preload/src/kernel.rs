@@ -1,13 +1,14 @@
 //! The state of a simulated process, and its exchange of turns with the coordinator.
 
 use crate::clock::Clock;
+use crate::context::Context;
 use crate::disk::Files;
-use crate::scheduler::{Baton, Scheduler, Wait};
+use crate::scheduler::{Scheduler, Wait};
 use crate::sockets::Sockets;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
-use rusd_sim::control::channel;
-use rusd_sim::protocol::{Input, MILLISECOND, Message, Nanos, Output, Turn};
+use rusd_sim::control::{receive, send};
+use rusd_sim::protocol::{Input, MILLISECOND, Nanos, Output, Turn};
 use std::sync::atomic::{AtomicPtr, Ordering};
 
 /// How far a busy process may get ahead of the others before it must end its turn.
@@ -44,7 +45,7 @@ pub fn with<T>(work: impl FnOnce(&mut Kernel) -> T) -> T {
 
 /// Reports to the coordinator, and waits for the first turn.
 pub fn boot() {
-    vec![(0, Output::Started)].write_to(&mut *channel()).expect("started by the coordinator");
+    send(&vec![(0, Output::Started)]).expect("started by the coordinator");
     let turn = next_turn();
     let Some(&Input::Boot { host, number, seed, machine }) = turn.inputs.first() else {
         panic!("the first turn is {turn:?}");
@@ -60,13 +61,13 @@ pub fn boot() {
         outbox: Vec::new(),
     });
     // SAFETY: the call has no preconditions.
-    kernel.scheduler.add(unsafe { libc::pthread_self() }, Baton::default());
+    kernel.scheduler.add(unsafe { libc::pthread_self() }, Context::new());
     kernel.begin_turn(turn);
     KERNEL.store(Box::into_raw(kernel), Ordering::Release);
 }
 
 fn next_turn() -> Turn {
-    Turn::read_from(&mut *channel()).unwrap_or_else(|_| exit())
+    receive().unwrap_or_else(|_| exit())
 }
 
 /// Ends the process without running any more of its code.
@@ -99,21 +100,22 @@ impl Kernel {
     }
 
     pub fn flush(&mut self) {
-        if std::mem::take(&mut self.outbox).write_to(&mut *channel()).is_err() {
+        if send(&self.outbox).is_err() {
             exit();
         }
+        self.outbox.clear();
         // What was sent may cause events before the horizon.
         self.horizon = self.horizon.min(self.scheduler.now);
     }
 
     /// Chooses the thread that runs next. If none can, time passes, or the turn ends.
-    pub fn next_thread(&mut self) -> Baton {
+    pub fn next_thread(&mut self) -> Context {
         loop {
             let now = self.scheduler.now;
             if now <= self.horizon.saturating_add(TIME_SLICE)
-                && let Some(baton) = self.scheduler.pick()
+                && let Some(context) = self.scheduler.pick()
             {
-                return baton;
+                return context;
             }
             let due = self.scheduler.next_due().max(now);
             if due < self.horizon && self.outbox.is_empty() {

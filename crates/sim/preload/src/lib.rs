@@ -5,14 +5,14 @@
 //! |---|---|
 //! | `exports` | the C functions, which translate their arguments |
 //! | `kernel` | the state of the process, and its turns |
-//! | `scheduler`, `threads` | which thread runs next; how real threads pass the processor on |
+//! | `scheduler`, `threads`, `context` | which thread runs next, and how it gets the processor |
 //! | `clock` | monotonic and wall clocks, with drift and jumps |
 //! | `sockets` | sockets, `epoll` and `eventfd` |
 //! | `name_server` | the responses to DNS queries |
 //! | `disk`, `directories` | disk faults, and the changes that a power cut may lose |
 //!
-//! Threads are real, but all except one are parked. A thread loses the processor only inside these
-//! functions, so the code between two such calls is atomic.
+//! One thread runs at a time. It loses the processor only inside these functions, so the code
+//! between two such calls is atomic.
 
 // `cargo test --lib` would link it into a test program, which has no coordinator.
 #![cfg(all(target_os = "linux", target_env = "gnu", not(test)))]
@@ -27,6 +27,7 @@ macro_rules! real {
 }
 
 mod clock;
+mod context;
 mod directories;
 mod disk;
 mod exports;

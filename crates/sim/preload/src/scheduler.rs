@@ -1,13 +1,9 @@
 //! The seeded scheduler: which threads wait for what, and which one runs next.
 
+use crate::context::Context;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use rusd_sim::protocol::{Machine, NEVER, Nanos};
-use std::sync::Arc;
-use std::sync::atomic::AtomicU32;
-
-/// A real futex word on which a thread is parked while others run.
-pub type Baton = Arc<AtomicU32>;
 
 /// What a thread waits for.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -26,7 +22,7 @@ pub enum Wait {
 
 struct Thread {
     id: libc::pthread_t,
-    baton: Baton,
+    context: Context,
     /// `None` once it has been woken.
     wait: Option<Wait>,
     /// It is runnable from this time on.
@@ -49,8 +45,8 @@ impl Scheduler {
         Self { now: 0, machine, random, threads: Vec::new(), current: 0 }
     }
 
-    pub fn add(&mut self, id: libc::pthread_t, baton: Baton) {
-        self.threads.push(Thread { id, baton, wait: None, due: self.now });
+    pub fn add(&mut self, id: libc::pthread_t, context: Context) {
+        self.threads.push(Thread { id, context, wait: None, due: self.now });
     }
 
     /// Moves all deadlines by a span that the process's clock has not counted.
@@ -64,17 +60,18 @@ impl Scheduler {
         self.threads.iter().any(|thread| thread.id == id)
     }
 
-    /// Removes the running thread.
-    pub fn exit(&mut self) {
+    /// Removes the running thread, and returns its context.
+    pub fn exit(&mut self) -> Context {
         let thread = self.threads.remove(self.current);
         self.wake(Wait::Exit(thread.id), usize::MAX);
+        thread.context
     }
 
-    /// Makes the running thread wait, at most until `deadline`. Returns its baton.
-    pub fn suspend(&mut self, wait: Wait, deadline: Nanos) -> Baton {
+    /// Makes the running thread wait, at most until `deadline`. Returns its context.
+    pub fn suspend(&mut self, wait: Wait, deadline: Nanos) -> Context {
         let thread = &mut self.threads[self.current];
         (thread.wait, thread.due) = (Some(wait), deadline);
-        thread.baton.clone()
+        thread.context
     }
 
     /// Whether the running thread was woken before its deadline.
@@ -101,11 +98,11 @@ impl Scheduler {
         is_preempted.then(|| self.now + self.delay())
     }
 
-    /// Makes a runnable thread the running one, and returns its baton.
-    pub fn pick(&mut self) -> Option<Baton> {
+    /// Makes a runnable thread the running one, and returns its context.
+    pub fn pick(&mut self) -> Option<Context> {
         let now = self.now;
         self.current = self.choose(|thread| thread.due <= now)?;
-        Some(self.threads[self.current].baton.clone())
+        Some(self.threads[self.current].context)
     }
 
     /// When the next thread becomes runnable.

@@ -1,14 +1,14 @@
-//! Real threads that run one at a time. The running thread asks the scheduler for its successor,
-//! passes it the baton, and parks on its own.
+//! Threads that run one at a time. The running thread asks the scheduler for its successor, and
+//! switches to that thread's [`Context`].
 
+use crate::context::Context;
 use crate::kernel::{self, Kernel};
 use crate::original;
-use crate::scheduler::{Baton, Wait};
+use crate::scheduler::Wait;
 use libc::{pthread_attr_t, pthread_t};
 use rusd_sim::protocol::{NEVER, Nanos};
 use std::ffi::{c_int, c_void};
-use std::sync::Arc;
-use std::sync::atomic::{AtomicU32, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicU32, Ordering};
 
 pub type Entry = extern "C" fn(*mut c_void) -> *mut c_void;
 
@@ -17,8 +17,6 @@ const DESTRUCTOR_ROUNDS: usize = 4;
 
 /// The key whose destructor ends a thread.
 static EXIT_KEY: AtomicU32 = AtomicU32::new(0);
-/// The real id of a thread that has passed on the baton for the last time, or 0.
-static EXITING: AtomicUsize = AtomicUsize::new(0);
 
 pub fn init() {
     let mut key = 0;
@@ -31,9 +29,9 @@ pub fn init() {
 pub fn block(wait: Wait, deadline: Nanos) -> bool {
     let (own, next) =
         kernel::with(|kernel| (kernel.scheduler.suspend(wait, deadline), kernel.next_thread()));
-    if !Arc::ptr_eq(&own, &next) {
-        pass(next);
-        park(&own);
+    if own != next {
+        // SAFETY: this thread runs, and the scheduler holds only the contexts of live threads.
+        unsafe { own.switch_to(next) };
     }
     kernel::with(|kernel| kernel.scheduler.take_wakeup())
 }
@@ -50,35 +48,9 @@ pub fn preempt() {
     }
 }
 
-fn pass(baton: Baton) {
-    // The successor may free the baton at once. Waking a stale address is harmless, but freeing
-    // memory beside a running thread would make addresses differ between runs.
-    let word = baton.as_ptr();
-    drop(baton);
-    // SAFETY: the scheduler holds the baton until its thread has run.
-    unsafe {
-        AtomicU32::from_ptr(word).store(1, Ordering::Release);
-        let _ = real!(libc::SYS_futex, word, libc::FUTEX_WAKE | libc::FUTEX_PRIVATE_FLAG, 1);
-    }
-}
-
-fn park(baton: &AtomicU32) {
-    // SAFETY: the futex word is valid, and signal 0 only tests whether a thread exists.
-    unsafe {
-        while baton.swap(0, Ordering::Acquire) == 0 {
-            let wait = libc::FUTEX_WAIT | libc::FUTEX_PRIVATE_FLAG;
-            let _ = real!(libc::SYS_futex, baton.as_ptr(), wait, 0);
-        }
-        // libc still frees the stack of an exiting thread, which must not race with this one.
-        let exiting = EXITING.swap(0, Ordering::Relaxed);
-        while exiting != 0 && real!(libc::SYS_tkill, exiting, 0).is_ok() {
-            let _ = real!(libc::SYS_sched_yield);
-        }
-    }
-}
-
+#[derive(Clone, Copy)]
 struct Start {
-    baton: Baton,
+    context: Context,
     entry: Entry,
     argument: *mut c_void,
 }
@@ -93,23 +65,24 @@ pub unsafe fn create(
 ) -> c_int {
     type Create =
         unsafe extern "C" fn(*mut pthread_t, *const pthread_attr_t, Entry, *mut c_void) -> c_int;
-    let baton = Baton::default();
-    let start = Box::into_raw(Box::new(Start { baton: baton.clone(), entry, argument }));
-    // SAFETY: the function has this type, and the caller vouches for the pointers.
+    let mut start = Start { context: Context::new(), entry, argument };
+    // SAFETY: the function has this type, and the caller vouches for the pointers. The new thread
+    // has copied `start` when its context is ready.
     unsafe {
         let create = std::mem::transmute::<*mut c_void, Create>(original(c"pthread_create"));
-        assert_eq!(create(id, attributes, begin, start.cast()), 0, "no more threads");
-        kernel::with(|kernel| kernel.scheduler.add(*id, baton));
+        assert_eq!(create(id, attributes, begin, (&raw mut start).cast()), 0, "no more threads");
+        start.context.wait_until_ready();
+        kernel::with(|kernel| kernel.scheduler.add(*id, start.context));
     }
     0
 }
 
 extern "C" fn begin(start: *mut c_void) -> *mut c_void {
-    let start = start.cast::<Start>();
-    // SAFETY: `create` has leaked the box for this thread.
-    let Start { entry, argument, .. } = *unsafe {
-        park(&(*start).baton);
-        Box::from_raw(start)
+    // SAFETY: `create` waits until this thread has handed over its context.
+    let Start { entry, argument, .. } = unsafe {
+        let start = *start.cast::<Start>();
+        start.context.hand_over();
+        start
     };
     set_exit_round(1);
     entry(argument)
@@ -126,11 +99,9 @@ unsafe extern "C" fn finish(round: *mut c_void) {
     if round.addr() < DESTRUCTOR_ROUNDS {
         return set_exit_round(round.addr() + 1);
     }
-    kernel::with(|kernel| kernel.scheduler.exit());
-    let next = kernel::with(Kernel::next_thread);
-    // SAFETY: the call has no arguments.
-    EXITING.store(unsafe { real!(libc::SYS_gettid) }.unwrap_or(0), Ordering::Relaxed);
-    pass(next);
+    let own = kernel::with(|kernel| kernel.scheduler.exit());
+    // SAFETY: this thread runs, and the scheduler has forgotten it.
+    unsafe { own.exit_to(kernel::with(Kernel::next_thread)) };
 }
 
 /// # Safety

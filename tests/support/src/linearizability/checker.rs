@@ -11,8 +11,8 @@
 //! ```
 
 use super::{order, owners};
-use crate::linearizability::history::{Call, Log, Operation, Response};
-use crate::linearizability::model::{self, State};
+use crate::linearizability::history::{Call, Log, Operation, Response, State};
+use crate::linearizability::model::{self, Replay};
 
 /// A response or change that no linearizable store could have produced.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -37,8 +37,18 @@ pub fn check(operations: &[Operation], log: &Log) -> Vec<Violation> {
 /// Checks that the log is consistent in itself: no gap between revisions, versions that count up,
 /// and no deletion of missing keys.
 fn check_log(log: &Log, violations: &mut Vec<Violation>) {
-    let mut state = State::new();
-    for (revision, changes) in (log.first..).zip(&log.revisions) {
+    let before = [log.start].into_iter().chain(log.numbers());
+    for (before, next) in before.zip(log.numbers().chain([log.end + 1])) {
+        let mut missing = before + 1;
+        while let Some(gap) = log.gaps.iter().find(|gap| missing < next && gap.contains(&missing)) {
+            missing = gap.end().saturating_add(1);
+        }
+        if missing < next {
+            violations.push(Violation(format!("log: nothing is known at revision {missing}")));
+        }
+    }
+    let mut state = log.base.clone();
+    for &(revision, ref changes) in &log.revisions {
         let mut bad = |what: &str| {
             violations.push(Violation(format!("log: {what} at revision {revision}: {changes:?}")))
         };
@@ -87,22 +97,17 @@ fn check_responses(operations: &[Operation], log: &Log, violations: &mut Vec<Vio
         .filter_map(|(at, operation)| state_revision(operation).map(|revision| (revision, at)))
         .collect();
     order.sort_unstable();
-    let mut state = State::new();
-    let mut applied = log.first - 1;
+    let mut replay = Replay::new(log);
     for (upto, at) in order {
         let operation = &operations[at];
-        if operation.answer.header().is_some_and(|header| header > log.last()) {
+        if operation.answer.header().is_some_and(|header| header > log.end) {
             violations.push(Violation(format!(
                 "its revision lies beyond the log, which ends at {}: {operation:?}",
-                log.last()
+                log.end
             )));
             continue;
         }
-        while applied < upto {
-            applied += 1;
-            model::advance(&mut state, log.at(applied));
-        }
-        check_response(operation, &state, upto, log, violations);
+        check_response(operation, replay.at(upto), upto, log, violations);
     }
 }
 

@@ -18,7 +18,7 @@ fn put_op(value: &str) -> Op {
 }
 
 fn operation(client: usize, start: u64, end: u64, call: Call, answer: Response) -> Operation {
-    Operation { client, member: client, start, end, call, answer }
+    Operation { client, member: Some(client), start, end, call, answer }
 }
 
 fn write(op: Op) -> Call {
@@ -67,7 +67,7 @@ fn gone() -> Vec<Change> {
 }
 
 fn log(revisions: &[Vec<Change>]) -> Log {
-    Log { first: 2, revisions: revisions.to_vec() }
+    Log::new((2..).zip(revisions.to_vec()))
 }
 
 fn a() -> Version {
@@ -251,7 +251,8 @@ fn an_unknown_txn_that_put_did_not_also_delete() {
 
 #[test]
 fn a_revision_that_goes_back_is_caught() {
-    let late = |member| Operation { member, ..read_at(1, 40, 50, 0, true, 2, Some(a())) };
+    let late =
+        |member| Operation { member: Some(member), ..read_at(1, 40, 50, 0, true, 2, Some(a())) };
     let mut operations = vec![
         put(0, 0, 10, "a", wrote(2, None)),
         put(0, 11, 20, "b", wrote(3, Some(a()))),

@@ -2,15 +2,20 @@
 //! history.
 
 pub use crate::client::channel;
+use crate::client::channel_over;
 use crate::linearizability::history::{Call, Operation, Response};
-use crate::linearizability::perform::perform;
+use crate::linearizability::json::Json;
+use crate::linearizability::perform::{Store, perform};
 use crate::linearizability::workload::Chooser;
 use rand::SeedableRng;
 use rand::rngs::StdRng;
+use rand::seq::IndexedRandom;
 use rusd_api::etcdserverpb::AuthenticateRequest;
 use rusd_api::etcdserverpb::auth_client::AuthClient;
 use rusd_api::etcdserverpb::kv_client::KvClient;
+use rusd_transport::Dialer;
 use std::collections::BTreeMap;
+use std::ops::RangeInclusive;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::{Duration, Instant};
@@ -23,10 +28,34 @@ use tonic::transport::Channel;
 /// The client URL of each current member, by its index in [`Shared::endpoints`].
 pub type Members = BTreeMap<usize, String>;
 
+/// How the clients reach the cluster through an endpoint.
+#[derive(Clone)]
+pub enum Route {
+    /// gRPC to one member.
+    Direct,
+    /// `rusd gateway`, which passes each connection to any member.
+    Gateway,
+    /// `rusd grpc-proxy`. The members do not see the client's certificate, so it must log in.
+    Proxy,
+    /// A member's JSON gateway, which refuses a certificate that names a user.
+    Json(Dialer),
+}
+
 /// What all clients, watchers and the nemesis of a run share.
 pub struct Shared {
-    /// The client URLs, one for each member.
+    /// The client URLs, one for each member, and then those of other routes.
     pub endpoints: Vec<String>,
+    /// The route of each endpoint.
+    pub routes: Vec<Route>,
+    /// The endpoints among which the clients choose.
+    pub listed: Mutex<Vec<usize>>,
+    /// Those of them that may be standbys. A standby serves after a restart even if it cannot
+    /// catch up, so its revision may go back.
+    pub standbys: Mutex<Vec<usize>>,
+    /// The revisions that may have no change in the log. See [`Log::gaps`](super::history::Log).
+    pub gaps: Mutex<Vec<RangeInclusive<i64>>>,
+    /// How many incarnations of the cluster came before this one.
+    pub era: usize,
     /// Is set to end the run.
     pub stop: AtomicBool,
     /// The newest revision that any client has seen.
@@ -45,8 +74,21 @@ pub struct Shared {
 impl Shared {
     /// A run that is about to begin.
     pub fn new(endpoints: Vec<String>, calls: Arc<RwLock<()>>) -> Arc<Self> {
-        Arc::new(Self {
+        let routes = endpoints.into_iter().map(|url| (url, Route::Direct));
+        Arc::new(Self::with_routes(routes.collect(), calls))
+    }
+
+    /// The same with any kinds of endpoints.
+    pub fn with_routes(routes: Vec<(String, Route)>, calls: Arc<RwLock<()>>) -> Self {
+        let listed = Mutex::new((0..routes.len()).collect());
+        let (endpoints, routes) = routes.into_iter().unzip();
+        Self {
             endpoints,
+            routes,
+            listed,
+            standbys: Mutex::default(),
+            gaps: Mutex::default(),
+            era: 0,
             calls,
             stop: AtomicBool::new(false),
             newest: AtomicI64::new(1),
@@ -55,7 +97,32 @@ impl Shared {
             login: OnceLock::new(),
             history: Mutex::default(),
             begun: Instant::now(),
-        })
+        }
+    }
+
+    /// The run of the cluster's next incarnation. It has the same endpoints and the same clock.
+    pub fn successor(&self) -> Self {
+        let routes = self.endpoints.iter().cloned().zip(self.routes.iter().cloned());
+        let fresh = Self::with_routes(routes.collect(), self.calls.clone());
+        Self { era: self.era + 1, login: self.login.clone(), begun: self.begun, ..fresh }
+    }
+
+    /// One of the listed endpoints.
+    pub fn choose(&self, random: &mut StdRng) -> usize {
+        *self.listed.lock().expect("no panic while held").choose(random).expect("one is listed")
+    }
+
+    /// Gets a token, if the endpoint needs one and there is none.
+    pub async fn admit(&self, member: usize, channel: &Channel, token: &Token) {
+        if matches!(self.routes[member], Route::Proxy) {
+            self.log_in(channel, token).await;
+        }
+    }
+
+    async fn log_in(&self, channel: &Channel, token: &Token) {
+        if let Some(login) = self.login.get().filter(|_| token.get().is_none()) {
+            token.log_in(channel.clone(), *login).await;
+        }
     }
 
     /// Microseconds since the run began.
@@ -79,20 +146,34 @@ impl Shared {
     }
 
     /// Sends an operation to a member, and records it with its response.
-    pub async fn execute(&self, client: usize, member: usize, kv: &mut Kv, call: Call) -> Response {
+    /// If the caller is cancelled meanwhile, the outcome stays unknown.
+    pub async fn execute(
+        &self,
+        client: usize,
+        member: usize,
+        kv: &mut impl Store,
+        call: Call,
+    ) -> Response {
         let _call = self.call().await;
-        let start = self.now();
+        let (start, end, answer) = (self.now(), u64::MAX, Response::Unknown);
+        let operation = Operation { client, member: None, start, end, call: call.clone(), answer };
+        let place = {
+            let mut history = self.history.lock().expect("no panic while held");
+            history.push(operation);
+            history.len() - 1
+        };
         let answer = perform(kv, &call).await;
-        let end = if answer == Response::Unknown { u64::MAX } else { self.now() };
-        self.record(Operation { client, member, start, end, call, answer: answer.clone() });
-        answer
-    }
-
-    fn record(&self, operation: Operation) {
-        if let Some(header) = operation.answer.header() {
+        if let Some(header) = answer.header() {
             self.newest.fetch_max(header, Ordering::Relaxed);
         }
-        self.history.lock().expect("no panic while held").push(operation);
+        if answer != Response::Unknown {
+            let operation = &mut self.history.lock().expect("no panic while held")[place];
+            (operation.end, operation.answer) = (self.now(), answer.clone());
+            let is_voter = matches!(self.routes[member], Route::Direct | Route::Json(_))
+                && !self.standbys.lock().expect("no panic while held").contains(&member);
+            operation.member = is_voter.then_some(member);
+        }
+        answer
     }
 
     /// Whether a write that began after `moment` was acknowledged. It only looks at the
@@ -125,16 +206,16 @@ pub type Kv = KvClient<InterceptedService<Channel, Token>>;
 pub struct Token(Arc<Mutex<Option<AsciiMetadataValue>>>);
 
 impl Token {
-    fn get(&self) -> Option<AsciiMetadataValue> {
+    pub(super) fn get(&self) -> Option<AsciiMetadataValue> {
         self.0.lock().expect("no panic while held").clone()
     }
 
-    fn set(&self, token: Option<AsciiMetadataValue>) {
+    pub(super) fn set(&self, token: Option<AsciiMetadataValue>) {
         *self.0.lock().expect("no panic while held") = token;
     }
 
     /// After a failure it has no token, and the client's certificate names its user.
-    async fn log_in(&self, channel: Channel, (name, password): (&str, &str)) {
+    pub async fn log_in(&self, channel: Channel, (name, password): (&str, &str)) {
         let login = AuthenticateRequest { name: name.into(), password: password.into() };
         let response = AuthClient::new(channel).authenticate(login).await;
         self.set(response.ok().and_then(|response| response.get_ref().token.parse().ok()));
@@ -158,7 +239,7 @@ pub fn kv(url: &str, limit: Duration) -> Kv {
     kv_over(channel(url, limit), Token::default())
 }
 
-fn kv_over(channel: Channel, token: Token) -> Kv {
+pub(super) fn kv_over(channel: Channel, token: Token) -> Kv {
     KvClient::with_interceptor(channel, token).max_decoding_message_size(usize::MAX)
 }
 
@@ -170,14 +251,15 @@ pub async fn client(shared: Arc<Shared>, number: usize, seed: u64, value_bytes_m
     // errors.
     let limit = Duration::from_millis(if number.is_multiple_of(3) { 8000 } else { 1500 });
     let token = Token::default();
-    let channels: Vec<Channel> = shared.endpoints.iter().map(|url| channel(url, limit)).collect();
-    let mut members: Vec<Kv> =
-        channels.iter().map(|channel| kv_over(channel.clone(), token.clone())).collect();
+    let connect = |(url, route): (&String, &Route)| match route {
+        Route::Json(dialer) => channel_over(dialer.clone(), url, limit),
+        _ => channel(url, limit),
+    };
+    let channels = Vec::from_iter(shared.endpoints.iter().zip(&shared.routes).map(connect));
     while !shared.stopped() {
-        let member = chooser.below(members.len());
-        if let Some(login) = shared.login.get().filter(|_| token.get().is_none()) {
-            token.log_in(channels[member].clone(), *login).await;
-        }
+        let member = shared.choose(&mut chooser.random);
+        let channel = channels[member].clone();
+        shared.log_in(&channel, &token).await;
         let call = chooser.choose(
             shared.newest.load(Ordering::Relaxed),
             shared.compactable.load(Ordering::Relaxed),
@@ -186,7 +268,12 @@ pub async fn client(shared: Arc<Shared>, number: usize, seed: u64, value_bytes_m
             // Only root may compact. Without a token, the client's certificate names the user.
             token.set(None);
         }
-        let answer = shared.execute(number, member, &mut members[member], call.clone()).await;
+        let answer = if let Route::Json(_) = shared.routes[member] {
+            let mut json = Json { channel, token: token.clone() };
+            shared.execute(number, member, &mut json, call.clone()).await
+        } else {
+            shared.execute(number, member, &mut kv_over(channel, token.clone()), call.clone()).await
+        };
         chooser.learn(&call, &answer);
         if answer == Response::Refused {
             // The token may have ended.
@@ -196,7 +283,7 @@ pub async fn client(shared: Arc<Shared>, number: usize, seed: u64, value_bytes_m
         // A dead member refuses immediately, so the client must not retry without a pause. This
         // limits the load, and waits for no condition.
         let limit = shared.pause_millis.load(Ordering::Relaxed);
-        let pause = if failed { 20 } else { chooser.below(limit) as u64 };
+        let pause = chooser.below(limit) as u64 + if failed { 20 } else { 0 };
         tokio::time::sleep(Duration::from_millis(pause)).await;
     }
 }

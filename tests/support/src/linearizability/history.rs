@@ -1,7 +1,9 @@
 //! History types: a record of each operation with the interval in which it may have taken effect,
 //! and the log of all changes as the store reports them.
 
+use std::collections::BTreeMap;
 use std::fmt::Write as _;
+use std::ops::RangeInclusive;
 
 /// The value of a key with its metadata.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -112,8 +114,8 @@ impl Response {
 pub struct Operation {
     /// Number of the client. A client runs one operation at a time.
     pub client: usize,
-    /// The member that received the request.
-    pub member: usize,
+    /// The voter that has responded, if that is known.
+    pub member: Option<usize>,
     /// When the request was sent.
     pub start: u64,
     /// When the response arrived; `u64::MAX` for `Unknown`.
@@ -133,26 +135,46 @@ pub struct Change {
     pub now: Option<Version>,
 }
 
-/// The complete log: the changes of each revision, in order.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+/// All keys with their versions at one revision.
+pub type State = BTreeMap<String, Version>;
+
+/// The complete log of one incarnation of a cluster: a state, and the changes after it.
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Log {
-    /// The revision of `revisions[0]`.
-    pub first: i64,
-    /// The changes of each revision, at least one.
-    pub revisions: Vec<Vec<Change>>,
+    /// The revision of `base`.
+    pub start: i64,
+    /// The keys at `start`.
+    pub base: State,
+    /// Each later revision with its changes, in ascending order.
+    pub revisions: Vec<(i64, Vec<Change>)>,
+    /// The last revision that is known.
+    pub end: i64,
+    /// Only these revisions may lack changes, as after a raise of the revision.
+    pub gaps: Vec<RangeInclusive<i64>>,
 }
 
 impl Log {
-    /// The changes of a revision; empty outside the log.
-    pub fn at(&self, revision: i64) -> &[Change] {
-        let place =
-            usize::try_from(revision - self.first).ok().and_then(|at| self.revisions.get(at));
-        place.map_or(&[], Vec::as_slice)
+    /// The log of a store that began empty.
+    pub fn new(revisions: impl IntoIterator<Item = (i64, Vec<Change>)>) -> Self {
+        let revisions = Vec::from_iter(revisions);
+        let end = revisions.last().map_or(1, |(revision, _)| *revision);
+        Self { start: 1, base: State::new(), revisions, end, gaps: Vec::new() }
     }
 
-    /// The last revision.
-    pub fn last(&self) -> i64 {
-        self.first + i64::try_from(self.revisions.len()).expect("a run is short") - 1
+    /// The changes of a revision; empty outside the log.
+    pub fn at(&self, revision: i64) -> &[Change] {
+        let place = self.revisions.binary_search_by_key(&revision, |(revision, _)| *revision);
+        place.map_or(&[], |place| &self.revisions[place].1)
+    }
+
+    /// How many of the revisions are not above this one.
+    pub fn count_until(&self, revision: i64) -> usize {
+        self.revisions.partition_point(|(other, _)| *other <= revision)
+    }
+
+    /// The number of each revision.
+    pub fn numbers(&self) -> impl Iterator<Item = i64> {
+        self.revisions.iter().map(|(revision, _)| *revision)
     }
 }
 
@@ -164,11 +186,12 @@ pub fn render(operations: &[Operation], log: &Log) -> String {
             if operation.end == u64::MAX { "never".into() } else { operation.end.to_string() };
         let _ = writeln!(
             text,
-            "{:>10}..{end:<10} client {} member {} {:?} -> {:?}",
+            "{:>10}..{end:<10} client {} member {:?} {:?} -> {:?}",
             operation.start, operation.client, operation.member, operation.call, operation.answer
         );
     }
-    for (revision, changes) in (log.first..).zip(&log.revisions) {
+    let _ = writeln!(text, "base {} {:?}", log.start, log.base);
+    for (revision, changes) in &log.revisions {
         let _ = writeln!(text, "log {revision} {changes:?}");
     }
     text

@@ -6,7 +6,7 @@
 //! until at least t + T, since the server decided after t. All times are from the test's monotonic
 //! clock.
 
-use crate::linearizability::clients::{Shared, channel, kv};
+use crate::linearizability::clients::{Kv, Shared, Token, channel, kv_over};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use rusd_api::etcdserverpb::lease_client::LeaseClient;
@@ -16,6 +16,7 @@ use rusd_api::etcdserverpb::{
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tonic::Status;
+use tonic::service::interceptor::InterceptedService;
 use tonic::transport::Channel;
 
 /// All keys of tenants begin with this.
@@ -69,17 +70,20 @@ struct Tenant {
     shared: Arc<Shared>,
     random: StdRng,
     channels: Vec<Channel>,
+    token: Token,
 }
 
 /// Runs one tenant until the run ends.
 pub async fn tenant(shared: Arc<Shared>, register: Arc<LeaseRecords>, number: usize, seed: u64) {
     let channels = shared.endpoints.iter().map(|url| channel(url, REQUEST_TIMEOUT)).collect();
     let random = StdRng::seed_from_u64(seed.wrapping_add(number as u64 * 104_729));
-    let mut tenant = Tenant { shared, random, channels };
+    let mut tenant = Tenant { shared, random, channels, token: Token::default() };
     for count in 0.. {
         if tenant.shared.stopped() {
             return;
         }
+        // The token may have ended.
+        tenant.token.set(None);
         let id = 1 + (i64::try_from(number).expect("few tenants") << 32) + count;
         let tenancy = tenant.live(id, format!("{PREFIX}{number}/{count}")).await;
         register.add(tenancy);
@@ -92,21 +96,25 @@ impl Tenant {
         tokio::time::sleep(Duration::from_millis(self.random.random_range(milliseconds))).await;
     }
 
-    fn random_member(&mut self) -> usize {
-        self.random.random_range(0..self.channels.len())
+    async fn random_member(&mut self) -> Channel {
+        let member = self.shared.choose(&mut self.random);
+        self.shared.admit(member, &self.channels[member], &self.token).await;
+        self.channels[member].clone()
     }
 
-    /// A lease client of a random member.
-    fn lessor(&mut self) -> LeaseClient<Channel> {
-        let member = self.random_member();
-        LeaseClient::new(self.channels[member].clone())
+    async fn lessor(&mut self) -> LeaseClient<InterceptedService<Channel, Token>> {
+        LeaseClient::with_interceptor(self.random_member().await, self.token.clone())
+    }
+
+    async fn kv(&mut self) -> Kv {
+        kv_over(self.random_member().await, self.token.clone())
     }
 
     /// Takes one lease, and uses it until its end.
     async fn live(&mut self, id: i64, key: String) -> LeaseRecord {
         let mut tenancy = LeaseRecord { id, key, ..LeaseRecord::default() };
         let ttl = self.random.random_range(2..5);
-        let mut granter = self.lessor();
+        let mut granter = self.lessor().await;
         let call = self.shared.call().await;
         let asked = self.shared.now();
         let granted = granter.lease_grant(LeaseGrantRequest { ttl, id }).await;
@@ -127,7 +135,7 @@ impl Tenant {
         } else if self.random.random_bool(0.2) {
             let _call = self.shared.call().await;
             tenancy.revoked = Some(self.shared.now());
-            let _ = self.lessor().lease_revoke(LeaseRevokeRequest { id }).await;
+            let _ = self.lessor().await.lease_revoke(LeaseRevokeRequest { id }).await;
         }
         tenancy
     }
@@ -150,8 +158,7 @@ impl Tenant {
             lease: tenancy.id,
             ..Default::default()
         };
-        let member = self.random_member();
-        let mut client = kv(&self.shared.endpoints[member], REQUEST_TIMEOUT);
+        let mut client = self.kv().await;
         if self.random.random_bool(0.3) {
             // The end of a lease must delete all of its keys, which `wait_all_expired` checks.
             let key = format!("{}/second", tenancy.key).into();
@@ -170,7 +177,7 @@ impl Tenant {
 
     async fn keep_alive(&mut self, id: i64) -> LeaseStatus {
         let _call = self.shared.call().await;
-        let mut client = self.lessor();
+        let mut client = self.lessor().await;
         let asked = async {
             let requests = tokio_stream::once(LeaseKeepAliveRequest { id });
             let mut responses = client.lease_keep_alive(requests).await?.into_inner();
@@ -188,10 +195,8 @@ impl Tenant {
     /// Checks that a lease that is gone has taken its key with it.
     async fn check_ended(&mut self, tenancy: &mut LeaseRecord) {
         let _call = self.shared.call().await;
-        let member = self.random_member();
         let request = RangeRequest { key: tenancy.key.clone().into(), ..Default::default() };
-        let Ok(response) = kv(&self.shared.endpoints[member], REQUEST_TIMEOUT).range(request).await
-        else {
+        let Ok(response) = self.kv().await.range(request).await else {
             return;
         };
         let response = response.into_inner();

@@ -3,7 +3,8 @@
 //! their own tests.
 //!
 //! ```text
-//! workload, clients, perform     which requests go to which member, over the wire
+//! workload, clients              which requests go to which member
+//! perform, json                  how they go there: as gRPC, or through the JSON gateway
 //! bulk                           an additional workload of tens of thousands of keys
 //! watchers                       recorded watch events, which give the log
 //! history, model                 what was observed, and what a correct store does
@@ -11,6 +12,7 @@
 //! search                         checks by values alone, without trusting revisions
 //! watch_checker                  etcd's watch guarantees
 //! lease_clients, lease_checker   leases neither expire early nor live forever
+//! lineage                        what a new incarnation of a cluster must keep of an old one
 //! settle, recording              convergence after a run; all clients and checkers together
 //! ```
 //!
@@ -22,10 +24,14 @@ pub mod checker;
 mod checker_tests;
 pub mod clients;
 pub mod history;
+pub mod json;
 pub mod lease_checker;
 #[cfg(test)]
 mod lease_checker_tests;
 pub mod lease_clients;
+pub mod lineage;
+#[cfg(test)]
+mod lineage_tests;
 pub mod model;
 pub mod order;
 pub mod owners;

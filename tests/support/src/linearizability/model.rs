@@ -1,12 +1,9 @@
 //! The sequential model of a correct store: the whole specification that histories are checked
 //! against.
 
-use crate::linearizability::history::{Change, Compare, Op, OpResult, Version};
+use crate::linearizability::history::{Change, Compare, Log, Op, OpResult, State, Version};
 use std::collections::BTreeMap;
 use std::ops::Bound;
-
-/// All keys with their versions at one revision.
-pub type State = BTreeMap<String, Version>;
 
 /// What a transaction does to a state.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -142,5 +139,29 @@ pub fn advance(state: &mut State, changes: &[Change]) {
             Some(version) => state.insert(change.key.clone(), version.clone()),
             None => state.remove(&change.key),
         };
+    }
+}
+
+/// Visits the states of a log in the order of their revisions.
+pub struct Replay<'a> {
+    log: &'a Log,
+    state: State,
+    applied: usize,
+}
+
+impl<'a> Replay<'a> {
+    /// Begins at the log's base.
+    pub fn new(log: &'a Log) -> Self {
+        Self { log, state: log.base.clone(), applied: 0 }
+    }
+
+    /// The state at a revision, which must not be below an earlier one.
+    pub fn at(&mut self, revision: i64) -> &State {
+        let count = self.log.count_until(revision);
+        for (_, changes) in &self.log.revisions[self.applied..count] {
+            advance(&mut self.state, changes);
+        }
+        self.applied = count;
+        &self.state
     }
 }

@@ -44,7 +44,7 @@ fn check_freshness(
         .filter_map(|(at, operation)| Some((operation.start, limit(operation)?, at)))
         .collect();
     for (revision, at) in
-        (log.first..).zip(owners).filter_map(|(revision, owner)| owner.map(|at| (revision, at)))
+        log.numbers().zip(owners).filter_map(|(revision, owner)| owner.map(|at| (revision, at)))
     {
         if operations[at].answer == Response::Unknown {
             starts.push((operations[at].start, revision - 1, at));
@@ -91,7 +91,7 @@ fn check_no_future(
     }
     for operation in operations {
         let Some(revision) = operation.answer.header() else { continue };
-        let upto = usize::try_from(revision - log.first + 1).unwrap_or(0).min(owners.len());
+        let upto = log.count_until(revision);
         if operation.end < latest_start[upto] {
             violations
                 .push(Violation(format!("saw a write that began after it ended: {operation:?}")));
@@ -104,8 +104,8 @@ fn check_no_future(
 fn check_members(operations: &[Operation], violations: &mut Vec<Violation>) {
     let mut timelines: BTreeMap<usize, (Timeline, Timeline)> = BTreeMap::new();
     for (at, operation) in operations.iter().enumerate() {
-        if let Some(header) = operation.answer.header() {
-            let (ends, starts) = timelines.entry(operation.member).or_default();
+        if let Some((member, header)) = operation.member.zip(operation.answer.header()) {
+            let (ends, starts) = timelines.entry(member).or_default();
             ends.push((operation.end, header, at));
             starts.push((operation.start, header, at));
         }

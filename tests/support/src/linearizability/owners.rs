@@ -4,8 +4,8 @@
 
 use crate::linearizability::bulk;
 use crate::linearizability::checker::{PREFIX, Violation};
-use crate::linearizability::history::{Call, Change, Log, Op, Operation, Response};
-use crate::linearizability::model::{self, State};
+use crate::linearizability::history::{Call, Change, Log, Op, Operation, Response, State};
+use crate::linearizability::model::{self, Replay};
 use std::collections::{HashMap, HashSet};
 
 /// For each revision of the log, the operation that made it; `None` if it wasn't one of the
@@ -19,7 +19,7 @@ pub fn find(
     let acknowledged = acknowledged(operations, violations);
     let mut owners: Vec<Option<usize>> = vec![None; log.revisions.len()];
     let mut orphans = Vec::new();
-    for (place, (revision, changes)) in (log.first..).zip(&log.revisions).enumerate() {
+    for (place, &(revision, ref changes)) in log.revisions.iter().enumerate() {
         if !changes.iter().any(|change| {
             [PREFIX, bulk::PREFIX].iter().any(|prefix| change.key.starts_with(prefix))
         }) {
@@ -114,18 +114,15 @@ fn match_deletions(
         let fits = |at: &usize| {
             seen_before[at] < revision
                 && changes_of(&operations[*at], state, revision)
-                    .is_some_and(|changes| changes == log.revisions[place])
+                    .is_some_and(|changes| changes == log.revisions[place].1)
         };
         unknown.iter().copied().filter(fits).collect()
     });
     let mut taken: HashMap<usize, usize> = HashMap::new();
     for (number, orphan) in orphans.iter().enumerate() {
         if !place(number, &candidates, &mut taken, &mut Vec::new()) {
-            let revision = log.first + i64::try_from(*orphan).expect("a run is short");
-            violations.push(Violation(format!(
-                "no operation deleted {:?} at {revision}",
-                log.revisions[*orphan]
-            )));
+            let (revision, changes) = &log.revisions[*orphan];
+            violations.push(Violation(format!("no operation deleted {changes:?} at {revision}")));
         }
     }
     for (at, number) in taken {
@@ -183,18 +180,9 @@ fn with_states<T>(
     places: &[usize],
     mut see: impl FnMut(usize, i64, &State) -> T,
 ) -> Vec<T> {
-    let mut state = State::new();
-    let mut applied = 0;
-    places
-        .iter()
-        .map(|place| {
-            log.revisions[applied..*place]
-                .iter()
-                .for_each(|changes| model::advance(&mut state, changes));
-            applied = *place;
-            see(*place, log.first + i64::try_from(*place).expect("a run is short"), &state)
-        })
-        .collect()
+    let mut replay = Replay::new(log);
+    let revisions = places.iter().map(|place| (*place, log.revisions[*place].0));
+    revisions.map(|(place, revision)| see(place, revision, replay.at(revision - 1))).collect()
 }
 
 fn changes_of(operation: &Operation, state: &State, revision: i64) -> Option<Vec<Change>> {
@@ -212,7 +200,7 @@ fn check_once(
 ) {
     let mut seen: HashMap<usize, i64> = HashMap::new();
     for (revision, at) in
-        (log.first..).zip(owners).filter_map(|(revision, owner)| owner.map(|at| (revision, at)))
+        log.numbers().zip(owners).filter_map(|(revision, owner)| owner.map(|at| (revision, at)))
     {
         let operation = &operations[at];
         if let Some(earlier) = seen.insert(at, revision) {
@@ -243,10 +231,10 @@ fn check_atomic(
     let bad = with_states(log, &places, |place, revision, state| {
         let operation = &operations[owners[place]?];
         let expected = changes_of(operation, state, revision).unwrap_or_default();
-        (expected != log.revisions[place]).then(|| {
+        (expected != log.revisions[place].1).then(|| {
             Violation(format!(
                 "changed {:?} at {revision}, not {expected:?}: {operation:?}",
-                log.revisions[place]
+                log.revisions[place].1
             ))
         })
     });

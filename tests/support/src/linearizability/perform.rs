@@ -9,9 +9,53 @@ use rusd_api::etcdserverpb::{
 use rusd_api::mvccpb::KeyValue;
 use tonic::{Code, Status};
 
+/// The calls of the KV service, over gRPC or JSON.
+#[allow(async_fn_in_trait, missing_docs)]
+pub trait Store {
+    async fn put(&mut self, request: PutRequest) -> Result<pb::PutResponse, Status>;
+    async fn delete_range(
+        &mut self,
+        request: DeleteRangeRequest,
+    ) -> Result<pb::DeleteRangeResponse, Status>;
+    async fn txn(&mut self, request: TxnRequest) -> Result<pb::TxnResponse, Status>;
+    async fn range(&mut self, request: RangeRequest) -> Result<pb::RangeResponse, Status>;
+    async fn compact(
+        &mut self,
+        request: CompactionRequest,
+    ) -> Result<pb::CompactionResponse, Status>;
+}
+
+impl Store for Kv {
+    async fn put(&mut self, request: PutRequest) -> Result<pb::PutResponse, Status> {
+        Ok(Self::put(self, request).await?.into_inner())
+    }
+
+    async fn delete_range(
+        &mut self,
+        request: DeleteRangeRequest,
+    ) -> Result<pb::DeleteRangeResponse, Status> {
+        Ok(Self::delete_range(self, request).await?.into_inner())
+    }
+
+    async fn txn(&mut self, request: TxnRequest) -> Result<pb::TxnResponse, Status> {
+        Ok(Self::txn(self, request).await?.into_inner())
+    }
+
+    async fn range(&mut self, request: RangeRequest) -> Result<pb::RangeResponse, Status> {
+        Ok(Self::range(self, request).await?.into_inner())
+    }
+
+    async fn compact(
+        &mut self,
+        request: CompactionRequest,
+    ) -> Result<pb::CompactionResponse, Status> {
+        Ok(Self::compact(self, request).await?.into_inner())
+    }
+}
+
 /// Sends a request to a member. Errors are recorded as responses, too. Panics on a response that
 /// etcd would never give.
-pub async fn perform(member: &mut Kv, call: &Call) -> Response {
+pub async fn perform(member: &mut impl Store, call: &Call) -> Response {
     let result = match call {
         Call::Write { plain: true, success, .. } => plain(member, &success[0]).await,
         Call::Write { compares, success, failure, .. } => {
@@ -46,24 +90,27 @@ fn never_tried(status: &Status) -> bool {
     ];
     // The server returns exactly this deadline message if it found no leader to take the request.
     // The client's own timeout has another message.
-    let messages =
-        ["etcdserver: too many requests", "etcdserver: no leader", "context deadline exceeded"];
+    let messages = [
+        "etcdserver: too many requests",
+        "etcdserver: no leader",
+        "etcdserver: rpc not supported for learner",
+        "context deadline exceeded",
+    ];
     refused.contains(&status.code()) || messages.contains(&status.message())
 }
 
-async fn plain(member: &mut Kv, op: &Op) -> Result<Response, Status> {
+async fn plain(member: &mut impl Store, op: &Op) -> Result<Response, Status> {
     let (revision, done) = match op {
         Op::Put { key, value } => {
-            let response = member.put(put_request(key, value)).await?.into_inner();
+            let response = member.put(put_request(key, value)).await?;
             (header(response.header), OpResult::Put(response.prev_kv.map(version)))
         }
         Op::Delete { from, to } => {
-            let response =
-                member.delete_range(delete_request(from, to.as_deref())).await?.into_inner();
+            let response = member.delete_range(delete_request(from, to.as_deref())).await?;
             (header(response.header), deleted(op, response))
         }
         Op::Clear { from, to } => {
-            let response = member.delete_range(clear_request(from, to)).await?.into_inner();
+            let response = member.delete_range(clear_request(from, to)).await?;
             (header(response.header), deleted(op, response))
         }
         Op::Get { .. } => panic!("a plain get is a range"),
@@ -72,7 +119,7 @@ async fn plain(member: &mut Kv, op: &Op) -> Result<Response, Status> {
 }
 
 async fn txn(
-    member: &mut Kv,
+    member: &mut impl Store,
     compares: &[Compare],
     success: &[Op],
     failure: &[Op],
@@ -82,7 +129,7 @@ async fn txn(
         success: success.iter().map(operation).collect(),
         failure: failure.iter().map(operation).collect(),
     };
-    let response = member.txn(request).await?.into_inner();
+    let response = member.txn(request).await?;
     let branch = if response.succeeded { success } else { failure };
     assert_eq!(branch.len(), response.responses.len(), "every operation is answered");
     let done = branch
@@ -94,7 +141,7 @@ async fn txn(
 }
 
 async fn range(
-    member: &mut Kv,
+    member: &mut impl Store,
     from: &str,
     to: &str,
     revision: i64,
@@ -110,7 +157,7 @@ async fn range(
         limit,
         ..Default::default()
     };
-    let response = member.range(request).await?.into_inner();
+    let response = member.range(request).await?;
     let header = header(response.header);
     Ok(Response::Read {
         header,
@@ -120,8 +167,12 @@ async fn range(
     })
 }
 
-async fn compact(member: &mut Kv, revision: i64, physical: bool) -> Result<Response, Status> {
-    let response = member.compact(CompactionRequest { revision, physical }).await?.into_inner();
+async fn compact(
+    member: &mut impl Store,
+    revision: i64,
+    physical: bool,
+) -> Result<Response, Status> {
+    let response = member.compact(CompactionRequest { revision, physical }).await?;
     Ok(Response::CompactedTo { header: header(response.header) })
 }
 

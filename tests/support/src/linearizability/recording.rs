@@ -4,19 +4,26 @@
 use super::{bulk, lease_checker, owners, settle, workload};
 use crate::linearizability::checker::{self, Violation};
 use crate::linearizability::clients::{self, Members, Shared};
-use crate::linearizability::history::{Log, Operation};
+use crate::linearizability::history::{Call, Log, Operation, Response};
 use crate::linearizability::lease_clients::{self, LeaseRecords};
+use crate::linearizability::lineage::{self, BaseSearch, Descent, Era};
 use crate::linearizability::search::{self, SLOTS, key};
 use crate::linearizability::watch_checker::{self, RunFacts, until};
 use crate::linearizability::watchers::{WatchRecord, Watcher};
 use crate::linearizability::wire::Range;
 use crate::linearizability::workload::GROUPS;
-use std::sync::Arc;
+use futures::future::join_all;
+use rand::SeedableRng;
+use rand::rngs::StdRng;
 use std::sync::atomic::Ordering;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
+use tokio::task::JoinSet;
 
 /// Number of watchers that follow everything. Together they give the log.
 const FULL_WATCHERS: usize = 2;
+/// Values and lease IDs contain the number of their client, so no two eras share a number.
+const CLIENTS_PER_ERA: usize = 300;
 
 /// The load on a cluster.
 #[derive(Clone, Copy, Debug)]
@@ -43,103 +50,200 @@ pub struct Verdict {
     pub violations: Vec<String>,
     /// Number of groups of keys on which the search gave up.
     pub undecided: usize,
+    /// After [`Recording::verify`], the earlier incarnations of the cluster.
+    pub eras: Vec<Era>,
 }
 
-/// The running clients and watchers.
+/// The running clients and watchers of one incarnation of a cluster.
 pub struct Recording {
     shared: Arc<Shared>,
-    clients: Vec<tokio::task::JoinHandle<()>>,
+    load: Load,
+    seed: u64,
+    clients: JoinSet<()>,
     register: Arc<LeaseRecords>,
+    /// It is set once the base of the log is known.
+    following: Arc<OnceLock<Following>>,
+    watching: JoinSet<()>,
+    /// The earlier incarnations, and how this one follows from them.
+    eras: Vec<Era>,
+    descent: Option<Descent>,
+}
+
+struct Following {
+    base: Log,
+    was_told_to_list: bool,
     watchers: Vec<Arc<Watcher>>,
-    watching: Vec<tokio::task::JoinHandle<()>>,
 }
 
 impl Recording {
-    /// Starts clients and watchers.
+    /// Starts clients and watchers on an empty store.
     pub fn begin(shared: Arc<Shared>, load: Load, seed: u64) -> Self {
-        let clients = (0..load.clients).map(|number| {
-            tokio::spawn(clients::client(shared.clone(), number, seed, load.value_bytes_max))
-        });
-        let mut clients: Vec<_> = clients.collect();
+        Self::begin_era(shared, load, seed, Vec::new(), None)
+    }
+
+    fn begin_era(
+        shared: Arc<Shared>,
+        load: Load,
+        seed: u64,
+        eras: Vec<Era>,
+        descent: Option<Descent>,
+    ) -> Self {
+        let numbers = |count| (0..count).map(|number| shared.era * CLIENTS_PER_ERA + number);
+        let mut clients = JoinSet::new();
+        for number in numbers(load.clients) {
+            clients.spawn(clients::client(shared.clone(), number, seed, load.value_bytes_max));
+        }
         let register = Arc::new(LeaseRecords::default());
-        clients.extend((0..load.tenants).map(|number| {
-            tokio::spawn(lease_clients::tenant(shared.clone(), register.clone(), number, seed))
-        }));
-        let mut watchers: Vec<_> = (0..FULL_WATCHERS).map(|_| Watcher::of_everything()).collect();
-        watchers.push(Watcher::new(Range { from: key(0, 0), to: key(0, SLOTS) }, false, 0));
-        watchers.push(Watcher::new(
-            Range { from: key(1, 1), to: format!("{}\0", key(1, 1)) },
-            true,
-            0,
-        ));
-        watchers.push(Watcher::new(
-            Range { from: key(1, 0), to: workload::after_prefix() },
-            true,
-            2,
-        ));
-        let watching = watchers
-            .iter()
-            .zip(seed + 1000..)
-            .map(|(watcher, seed)| tokio::spawn(watcher.clone().run(shared.clone(), seed)));
-        let mut watching: Vec<_> = watching.collect();
-        watching.push(tokio::spawn(release(shared.clone(), watchers[..FULL_WATCHERS].to_vec())));
-        Self { shared, clients, register, watchers, watching }
+        for number in numbers(load.tenants) {
+            clients.spawn(lease_clients::tenant(shared.clone(), register.clone(), number, seed));
+        }
+        let search = descent.as_ref().map(|descent| BaseSearch::new(&eras, descent));
+        let (following, mut watching) = (Arc::<OnceLock<Following>>::default(), JoinSet::new());
+        watching.spawn(follow(shared.clone(), search, following.clone(), seed));
+        Self { shared, load, seed, clients, register, following, watching, eras, descent }
+    }
+
+    /// What its clients share.
+    pub fn shared(&self) -> &Arc<Shared> {
+        &self.shared
+    }
+
+    /// Whether the watchers know with which state this incarnation began.
+    pub fn has_base(&self) -> bool {
+        self.following.get().is_some()
     }
 
     /// Adds a large store, and the clients that work on it.
     pub async fn stock(&mut self, keys: usize, seed: u64) {
-        self.clients.extend(bulk::open(&self.shared, keys, seed).await);
+        for client in bulk::open(&self.shared, keys, seed).await {
+            self.clients.spawn(async { client.await.expect("a client doesn't panic") });
+        }
+    }
+
+    /// Ends an incarnation that cannot commit any more, and checks its history as far as it is
+    /// known. New clients record the next one. It must have its [base](Self::has_base).
+    pub fn succeed(mut self, descent: Descent) -> (Verdict, Self) {
+        let watchers = &self.following.get().expect("it has a base").watchers[..FULL_WATCHERS];
+        let known = watchers.iter().map(|watcher| watcher.next.load(Ordering::Relaxed) - 1).max();
+        let verdict = self.judge(known.expect("there are watchers"), false);
+        let (operations, log) = (verdict.operations.clone(), verdict.log.clone());
+        self.eras.push(Era { operations, log });
+        let (shared, seed) = (Arc::new(self.shared.successor()), self.seed + 1);
+        (verdict, Self::begin_era(shared, self.load, seed, self.eras, Some(descent)))
     }
 
     /// Stops clients and watchers, and checks their history. The members must be healthy.
-    pub async fn verify(self, members: &Members) -> Verdict {
+    pub async fn verify(mut self, members: &Members) -> Verdict {
         self.shared.stop.store(true, Ordering::Relaxed);
-        for client in self.clients {
-            client.await.expect("a client doesn't panic");
-        }
+        std::mem::take(&mut self.clients).join_all().await;
         let mut found = Vec::new();
         lease_checker::wait_all_expired(members, &mut found).await;
         let newest = settle::newest(members, &mut found).await;
-        settle::watched(&self.watchers, newest, &mut found).await;
-        self.watching.iter().for_each(tokio::task::JoinHandle::abort);
-        let moments: Vec<Vec<(u64, WatchRecord)>> =
-            self.watchers.iter().map(|watcher| until(newest, watcher.moments())).collect();
+        let watchers = &self.following.get().expect("it has a base").watchers;
+        settle::watched(watchers, newest, &mut found).await;
+        self.watching.abort_all();
+        let mut verdict = self.judge(newest, true);
+        settle::compare(members, &verdict.log, newest, &mut found).await;
+        verdict.violations.splice(..0, found);
+        Verdict { eras: self.eras, ..verdict }
+    }
+
+    /// Runs the checkers on the history up to the revision `end`.
+    fn judge(&self, end: i64, is_settled: bool) -> Verdict {
+        let Following { base, was_told_to_list, watchers } =
+            self.following.get().expect("it has a base");
+        let received = |watcher: &Arc<Watcher>| {
+            until(end.min(watcher.next.load(Ordering::Relaxed) - 1), watcher.moments())
+        };
+        let moments = Vec::from_iter(watchers.iter().map(received));
         let mut violations = Vec::new();
-        let log = watch_checker::merge(&moments[..FULL_WATCHERS], &mut violations);
-        let operations = self.shared.history();
-        settle::compare(members, &log, newest, &mut found).await;
-        violations.extend(checker::check(&operations, &log));
-        let owners = owners::find(&operations, &log, &mut Vec::new());
-        let facts = RunFacts::new(&operations, &log, &owners);
-        for (number, (watcher, moments)) in self.watchers.iter().zip(&moments).enumerate() {
-            violations.extend(watch_checker::check(
-                number,
-                &watcher.range,
-                watcher.prev_kv,
-                moments,
-                &facts,
-            ));
+        let revisions = watch_checker::merge(&moments[..FULL_WATCHERS], &mut violations).revisions;
+        let gaps = self.shared.gaps.lock().expect("no panic while held").clone();
+        let log = Log { revisions, end, gaps, ..base.clone() };
+        let mut operations = self.shared.history();
+        // Before its promotion, a standby has responded from the old history.
+        operations.retain(|operation| past_revision(operation).is_none_or(|it| it >= log.start));
+        if let Some(descent) = &self.descent {
+            operations.extend(lineage::inherit(&self.eras, descent, log.start));
+            violations.extend(lineage::check(&self.eras[descent.parent], &log, descent));
+        }
+        if !was_told_to_list {
+            violations.push(Violation("a watcher has got events of a new history".into()));
+        }
+        // The log cannot explain a later response, so that one counts as missing.
+        let within_log = |operation: &Operation| match operation.answer.header() {
+            Some(header) if header > end && !is_settled => {
+                Operation { answer: Response::Unknown, end: u64::MAX, ..operation.clone() }
+            }
+            _ => operation.clone(),
+        };
+        let checked = Vec::from_iter(operations.iter().map(within_log));
+        violations.extend(checker::check(&checked, &log));
+        let owners = owners::find(&checked, &log, &mut Vec::new());
+        let facts = RunFacts { is_settled, ..RunFacts::new(&checked, &log, &owners) };
+        for (number, (watcher, moments)) in watchers.iter().zip(&moments).enumerate() {
+            let Watcher { range, prev_kv, .. } = &**watcher;
+            violations.extend(watch_checker::check(number, range, *prev_kv, moments, &facts));
         }
         let tenancies = self.register.all();
         let leases =
             (tenancies.len(), tenancies.iter().map(|tenancy| tenancy.promises.len()).sum());
         violations.extend(lease_checker::check(&tenancies, &moments));
-        let searched = search::check_groups(&operations, &log, &owners, GROUPS);
-        found.extend(violations.into_iter().map(|violation: Violation| violation.0));
-        found.extend(
-            searched
-                .illegal
-                .iter()
-                .map(|group| format!("no order of the operations on group {group} explains them")),
-        );
-        let undecided = searched.undecided;
-        Verdict { operations, log, moments, leases, violations: found, undecided }
+        let searched = search::check_groups(&checked, &log, &owners, GROUPS);
+        let illegal = |group| format!("no order of the operations on group {group} explains them");
+        let violations = violations.into_iter().map(|violation| violation.0);
+        let violations = violations.chain(searched.illegal.iter().map(illegal)).collect();
+        Verdict {
+            operations,
+            log,
+            moments,
+            leases,
+            violations,
+            undecided: searched.undecided,
+            eras: Vec::new(),
+        }
     }
+}
+
+/// The revision that a read shows, if it need not be the newest.
+fn past_revision(operation: &Operation) -> Option<i64> {
+    let header = operation.answer.header()?;
+    match operation.call {
+        Call::Range { revision, .. } if revision > 0 => Some(revision),
+        Call::Range { serializable: true, .. } => Some(header),
+        _ => None,
+    }
+}
+
+/// Finds the base of the log, and runs the watchers from there. It never returns.
+async fn follow(
+    shared: Arc<Shared>,
+    search: Option<BaseSearch>,
+    following: Arc<OnceLock<Following>>,
+    seed: u64,
+) {
+    let (base, was_told_to_list) = match search {
+        Some(search) => search.run(&shared, &mut StdRng::seed_from_u64(seed)).await,
+        None => (Log::new([]), true),
+    };
+    let first = base.start + 1;
+    let mut watchers =
+        Vec::from_iter((0..FULL_WATCHERS).map(|_| Watcher::new(Range::logged(), true, first)));
+    watchers.extend([
+        Watcher::new(Range { from: key(0, 0), to: key(0, SLOTS) }, false, 0),
+        Watcher::new(Range { from: key(1, 1), to: format!("{}\0", key(1, 1)) }, true, 0),
+        Watcher::new(Range { from: key(1, 0), to: workload::after_prefix() }, true, first),
+    ]);
+    let watchers =
+        &following.get_or_init(|| Following { base, was_told_to_list, watchers }).watchers;
+    let runs = watchers.iter().zip(seed + 1000..);
+    let runs = runs.map(|(watcher, seed)| watcher.clone().run(shared.clone(), seed));
+    tokio::join!(join_all(runs), release(&shared, &watchers[..FULL_WATCHERS]));
 }
 
 /// Publishes from time to time up to which revision all watchers of everything have
 /// recorded the history.
-async fn release(shared: Arc<Shared>, full_watchers: Vec<Arc<Watcher>>) {
+async fn release(shared: &Shared, full_watchers: &[Arc<Watcher>]) {
     loop {
         let known = full_watchers
             .iter()

@@ -6,7 +6,9 @@
 //! groups is treated as one read of each; the revision-based checker covers what this misses.
 
 use crate::linearizability::checker::PREFIX;
-use crate::linearizability::history::{Call, Compare, Log, Op, OpResult, Operation, Response};
+use crate::linearizability::history::{
+    Call, Compare, Log, Op, OpResult, Operation, Response, Version,
+};
 use std::collections::{HashMap, HashSet};
 
 /// Number of keys in a group.
@@ -39,7 +41,7 @@ pub enum Act {
 
 /// One operation on a group, with its time interval. Without a response its outcome is unknown; if
 /// `end` is `u64::MAX`, it may also never happen.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub struct Event {
     /// When the operation began.
     pub start: u64,
@@ -163,13 +165,14 @@ pub fn check_groups(
     let mut result = SearchResult::default();
     for group in 0..groups {
         let mut values = Values::default();
-        let events: Vec<Event> = operations
-            .iter()
-            .zip(&ends)
-            .filter_map(|(operation, end)| {
-                Some(Event { end: (*end)?, ..event(operation, group, &mut values)? })
-            })
-            .collect();
+        let set = |(key, version): (&String, &Version)| {
+            Some(Act::Set(slot(key, group)?, values.number(&version.value)))
+        };
+        let base = Event { success: log.base.iter().filter_map(set).collect(), ..Event::default() };
+        let mut events = vec![base];
+        events.extend(operations.iter().zip(&ends).filter_map(|(operation, end)| {
+            Some(Event { end: (*end)?, ..event(operation, group, &mut values)? })
+        }));
         match linearizable(&events, MAX_STEPS) {
             Some(true) => {}
             Some(false) => result.illegal.push(group),
@@ -192,7 +195,7 @@ fn ends(operations: &[Operation], log: &Log, owners: &[Option<usize>]) -> Vec<Op
         .collect();
     seen.sort_unstable();
     let mut earliest = u64::MAX;
-    for (revision, owner) in (log.first..).zip(owners).collect::<Vec<_>>().into_iter().rev() {
+    for (revision, owner) in log.numbers().zip(owners).collect::<Vec<_>>().into_iter().rev() {
         while let Some((_, end)) = seen.pop_if(|seen| seen.0 >= revision) {
             earliest = earliest.min(end);
         }
@@ -237,14 +240,7 @@ pub fn key(group: usize, slot: usize) -> String {
 
 /// What an operation does to a group; `None` if nothing. The caller sets its end.
 fn event(operation: &Operation, group: usize, values: &mut Values) -> Option<Event> {
-    let event = Event {
-        start: operation.start,
-        end: 0,
-        conditions: vec![],
-        success: vec![],
-        failure: vec![],
-        answer: None,
-    };
+    let event = Event { start: operation.start, ..Event::default() };
     match (&operation.call, &operation.answer) {
         (
             Call::Range { from, to, revision: 0, serializable: false, .. },

@@ -3,8 +3,8 @@
 
 use crate::TEST_TIMEOUT;
 use crate::linearizability::clients::{Members, channel, kv};
-use crate::linearizability::history::{Log, Version};
-use crate::linearizability::model::{self, State};
+use crate::linearizability::history::{Log, State, Version};
+use crate::linearizability::model::Replay;
 use crate::linearizability::perform::version;
 use crate::linearizability::watch_checker::merge;
 use crate::linearizability::watchers::{WatchRecord, Watcher, watch_event};
@@ -79,8 +79,7 @@ pub async fn watched(watchers: &[Arc<Watcher>], newest: i64, violations: &mut Ve
 
 /// Compares the contents, history and hash of all members at revision `newest` with the log.
 pub async fn compare(members: &Members, log: &Log, newest: i64, violations: &mut Vec<String>) {
-    let mut state = State::new();
-    log.revisions.iter().for_each(|changes| model::advance(&mut state, changes));
+    let state = Replay::new(log).at(newest).clone();
     for (&member, url) in members {
         match contents(url, newest).await {
             Ok((revision, contents)) if revision < newest || contents != state => {
@@ -99,7 +98,7 @@ pub async fn compare(members: &Members, log: &Log, newest: i64, violations: &mut
             Ok(_) => {}
             Err(error) => violations.push(format!("member {member} can't be read: {error}")),
         }
-        match history(url, newest).await {
+        match history(url, log.start + 1, newest).await {
             Ok(reported) => violations.extend(differences(member, &reported, log)),
             Err(error) => {
                 violations.push(format!("member {member} doesn't return its history: {error}"))
@@ -121,11 +120,12 @@ pub async fn compare(members: &Members, log: &Log, newest: i64, violations: &mut
     }
 }
 
-/// All keys of a member.
-async fn contents(url: &str, revision: i64) -> Result<(i64, State), String> {
+/// The logged keys of a member at a revision, and the revision that the member has reached.
+pub async fn contents(url: &str, revision: i64) -> Result<(i64, State), String> {
+    let Range { from, to } = Range::logged();
     let request = RangeRequest {
-        key: "\0".into(),
-        range_end: "\0".into(),
+        key: from.into(),
+        range_end: to.into(),
         serializable: true,
         revision,
         ..Default::default()
@@ -145,13 +145,12 @@ async fn contents(url: &str, revision: i64) -> Result<(i64, State), String> {
 }
 
 /// The history of a member, as far as it isn't compacted.
-async fn history(url: &str, newest: i64) -> Result<Log, String> {
-    let mut start = 2;
+async fn history(url: &str, mut start: i64, newest: i64) -> Result<Log, String> {
     'attempt: loop {
         let channel = channel(url, TEST_TIMEOUT);
         let mut client = rusd_api::etcdserverpb::watch_client::WatchClient::new(channel)
             .max_decoding_message_size(usize::MAX);
-        let (requests, incoming) = WatchRequests::new(&Range::everything(), start, false);
+        let (requests, incoming) = WatchRequests::new(&Range::logged(), start, false);
         let mut responses =
             client.watch(incoming).await.map_err(|status| status.to_string())?.into_inner();
         let mut moments = vec![(0, WatchRecord::Requested { member: 0, start })];
@@ -172,7 +171,7 @@ async fn history(url: &str, newest: i64) -> Result<Log, String> {
             }
             let header = response.header.map_or(0, |header| header.revision);
             if response.events.is_empty() && !response.created && header >= newest {
-                return Ok(Log { first: start, ..merge(&[moments], &mut Vec::new()) });
+                return Ok(Log { start: start - 1, ..merge(&[moments], &mut Vec::new()) });
             }
             let events = response.events.into_iter().map(watch_event).collect();
             moments.push((0, WatchRecord::Events { header, events, fragment: response.fragment }));
@@ -183,8 +182,9 @@ async fn history(url: &str, newest: i64) -> Result<Log, String> {
 /// Describes the first difference between the history of a member and the log. At the compact
 /// revision only the changes of keys that still exist are left, so that revision isn't compared.
 fn differences(member: usize, reported: &Log, log: &Log) -> Option<String> {
-    let from = if reported.first > log.first { reported.first + 1 } else { log.first };
-    let mut revisions = from..=log.last();
+    let after = if reported.start > log.start { reported.start + 1 } else { log.start };
+    let mut revisions =
+        log.numbers().chain(reported.numbers()).filter(|it| *it > after && *it <= log.end);
     let odd = revisions.find(|revision| reported.at(*revision) != log.at(*revision))?;
     Some(format!(
         "member {member} reports {:?} at revision {odd}, the log {:?}",

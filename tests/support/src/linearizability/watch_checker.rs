@@ -14,7 +14,7 @@
 
 use crate::linearizability::checker::Violation;
 use crate::linearizability::history::{Call, Change, Log, Operation};
-use crate::linearizability::model::{self, State};
+use crate::linearizability::model;
 use crate::linearizability::watchers::{WatchEvent, WatchRecord};
 use crate::linearizability::wire::Range;
 use std::collections::{BTreeMap, HashMap};
@@ -48,12 +48,7 @@ pub fn merge(watchers: &[Vec<(u64, WatchRecord)>], violations: &mut Vec<Violatio
             }
         }
     }
-    let first = revisions.keys().next().copied().unwrap_or(2);
-    let last = revisions.keys().next_back().copied().unwrap_or(1);
-    let revisions = (first..=last)
-        .map(|revision| revisions.remove(&revision).map_or_else(Vec::new, |(_, changes)| changes))
-        .collect();
-    Log { first, revisions }
+    Log::new(revisions.into_iter().map(|(revision, (_, changes))| (revision, changes)))
 }
 
 /// Drops the events after the revision at which a run is checked. A write whose client has given up
@@ -76,26 +71,34 @@ pub struct RunFacts<'a> {
     pub starts: HashMap<i64, u64>,
     /// The newest revision of any compaction request. Previous values before it may be missing.
     pub compacted: i64,
+    /// Whether the watchers have had the time to receive the whole log.
+    pub is_settled: bool,
 }
 
 impl<'a> RunFacts<'a> {
     /// Takes these facts from a history.
     pub fn new(operations: &[Operation], log: &'a Log, owners: &[Option<usize>]) -> Self {
-        let starts = (log.first..)
+        let starts = log
+            .numbers()
             .zip(owners)
             .filter_map(|(revision, owner)| owner.map(|at| (revision, operations[at].start)));
         let compacted = operations.iter().filter_map(|operation| match operation.call {
             Call::Compact { revision, .. } => Some(revision),
             _ => None,
         });
-        Self { log, starts: starts.collect(), compacted: compacted.max().unwrap_or(0) }
+        Self {
+            log,
+            starts: starts.collect(),
+            compacted: compacted.max().unwrap_or(0),
+            is_settled: true,
+        }
     }
 
     /// All events that a watcher of a range must receive.
     fn expected(&self, range: &Range) -> Vec<WatchEvent> {
-        let mut state = State::new();
+        let mut state = self.log.base.clone();
         let mut expected = Vec::new();
-        for (revision, changes) in (self.log.first..).zip(&self.log.revisions) {
+        for &(revision, ref changes) in &self.log.revisions {
             let matching = changes.iter().filter(|change| range.contains(&change.key));
             expected.extend(matching.map(|change| WatchEvent {
                 revision,
@@ -108,7 +111,7 @@ impl<'a> RunFacts<'a> {
     }
 }
 
-/// Checks one watcher after a run, when it must have received every event.
+/// Checks one watcher after a run.
 pub fn check(
     who: usize,
     range: &Range,
@@ -135,7 +138,7 @@ pub fn check(
             ))];
         }
     }
-    let missed = expected.get(cursor.next).filter(|_| cursor.begun);
+    let missed = expected.get(cursor.next).filter(|_| cursor.begun && facts.is_settled);
     missed
         .map(|missed| Violation(format!("watcher {who} of {range:?} never heard of {missed:?}")))
         .into_iter()

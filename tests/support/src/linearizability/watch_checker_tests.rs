@@ -22,7 +22,7 @@ fn put(key: &str, revision: i64, number: i64) -> Change {
 fn log() -> Log {
     let revisions =
         vec![vec![put("a", 2, 1)], vec![put("a", 3, 2), put("b", 3, 1)], vec![put("a", 4, 3)]];
-    Log { first: 2, revisions }
+    Log::new((2..).zip(revisions))
 }
 
 fn heard(revision: i64, place: usize) -> WatchEvent {
@@ -51,10 +51,11 @@ fn asked(start: i64) -> WatchRecord {
 
 fn judge(moments: &[WatchRecord]) -> Vec<String> {
     let mut log = log();
-    log.revisions.iter_mut().flatten().for_each(|change| *change = correct(change.clone()));
+    let changes = log.revisions.iter_mut().flat_map(|(_, changes)| changes);
+    changes.for_each(|change| *change = correct(change.clone()));
     let moments: Vec<(u64, WatchRecord)> =
         moments.iter().map(|moment| (100, moment.clone())).collect();
-    let facts = RunFacts { log: &log, starts: [(4, 90)].into(), compacted: 0 };
+    let facts = RunFacts { log: &log, starts: [(4, 90)].into(), compacted: 0, is_settled: true };
     check(0, &Range::everything(), true, &moments, &facts)
         .into_iter()
         .map(|violation| violation.0)
@@ -154,8 +155,9 @@ fn wrong_contents_are_caught() {
 #[test]
 fn an_event_from_the_future_is_caught() {
     let mut log = log();
-    log.revisions.iter_mut().flatten().for_each(|change| *change = correct(change.clone()));
-    let facts = RunFacts { log: &log, starts: [(4, 90)].into(), compacted: 0 };
+    let changes = log.revisions.iter_mut().flat_map(|(_, changes)| changes);
+    changes.for_each(|change| *change = correct(change.clone()));
+    let facts = RunFacts { log: &log, starts: [(4, 90)].into(), compacted: 0, is_settled: true };
     let moments = [(10, asked(4)), (80, events(4, &[heard(4, 0)]))];
     let violations = check(0, &Range::everything(), true, &moments, &facts);
     assert!(
@@ -175,7 +177,7 @@ fn watchers_that_contradict_each_other_are_caught() {
     };
     let merged =
         merge(&[moments(&[heard(2, 0)]), moments(&[heard(2, 0), heard(3, 0)])], &mut violations);
-    assert_eq!((merged.last(), violations.len()), (3, 0));
+    assert_eq!((merged.end, violations.len()), (3, 0));
     let other = WatchEvent { change: put("a", 2, 7), ..heard(2, 0) };
     merge(&[moments(&[heard(2, 0)]), moments(&[other])], &mut violations);
     assert_eq!(violations.len(), 1);
@@ -195,10 +197,10 @@ fn an_event_after_the_end_is_no_violation() {
             .collect::<Vec<_>>()
     };
     let both = [moments(&[events(5, &[late])]), moments(&[WatchRecord::Progress { header: 4 }])];
-    assert_eq!(merge(&both, &mut Vec::new()).last(), 5);
+    assert_eq!(merge(&both, &mut Vec::new()).end, 5);
     let both = both.map(|moments| until(4, moments));
     let log = merge(&both, &mut Vec::new());
-    let facts = RunFacts { log: &log, starts: Default::default(), compacted: 0 };
+    let facts = RunFacts { log: &log, starts: Default::default(), compacted: 0, is_settled: true };
     for moments in &both {
         assert_eq!(check(0, &Range::everything(), true, moments, &facts).len(), 0);
     }

@@ -2,7 +2,7 @@
 //! between members, and records what it receives. Some watch all keys, and together they give the
 //! log.
 
-use crate::linearizability::clients::{Shared, channel};
+use crate::linearizability::clients::{Route, Shared, Token, channel};
 use crate::linearizability::history::{Change, Version};
 use crate::linearizability::perform::version;
 use crate::linearizability::wire::{Range, WatchRequests};
@@ -14,10 +14,11 @@ use rusd_api::mvccpb::event::EventType;
 use std::sync::atomic::{AtomicI64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
+use tonic::Streaming;
 
 /// A watcher leaves a member that has sent nothing for this long, although it was
 /// asked for progress.
-const IDLE_TIMEOUT: Duration = Duration::from_secs(2);
+pub const IDLE_TIMEOUT: Duration = Duration::from_secs(2);
 /// How often a watcher asks for progress.
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(300);
 
@@ -59,11 +60,6 @@ pub struct Watcher {
 }
 
 impl Watcher {
-    /// A watcher of all events, from the first revision on.
-    pub fn of_everything() -> Arc<Self> {
-        Self::new(Range::everything(), true, 2)
-    }
-
     /// A watcher that starts at revision `start`, or when it first gets through if `start` is 0.
     pub fn new(range: Range, prev_kv: bool, start: i64) -> Arc<Self> {
         Arc::new(Self { range, prev_kv, next: AtomicI64::new(start), moments: Mutex::default() })
@@ -82,7 +78,7 @@ impl Watcher {
     pub async fn run(self: Arc<Self>, shared: Arc<Shared>, seed: u64) {
         let mut random = StdRng::seed_from_u64(seed);
         loop {
-            let member = random.random_range(0..shared.endpoints.len());
+            let member = shared.choose(&mut random);
             // It mostly stays until the member fails, and sometimes only for a while.
             let stay = Duration::from_millis(if random.random_bool(0.5) {
                 random.random_range(50..3000)
@@ -100,15 +96,8 @@ impl Watcher {
     async fn follow(&self, shared: &Shared, member: usize, lazy: bool) -> Option<()> {
         let start = self.next.load(Ordering::Relaxed);
         self.note(shared, WatchRecord::Requested { member, start });
-        // The stream has no deadline, only an idle timeout.
-        let channel = channel(&shared.endpoints[member], Duration::from_secs(3600));
-        let mut client = WatchClient::new(channel).max_decoding_message_size(usize::MAX);
-        let (requests, incoming) = WatchRequests::new(&self.range, start, self.prev_kv);
-        let mut responses = tokio::time::timeout(IDLE_TIMEOUT, client.watch(incoming))
-            .await
-            .ok()?
-            .ok()?
-            .into_inner();
+        let (requests, mut responses) =
+            open(shared, member, &self.range, start, self.prev_kv).await?;
         let mut asking = tokio::time::interval(PROGRESS_INTERVAL);
         let mut last_response = Instant::now();
         loop {
@@ -123,6 +112,11 @@ impl Watcher {
                 }
             };
             last_response = Instant::now();
+            // Without a certificate, a watch needs a token, which may have ended.
+            let needs_token = matches!(shared.routes[member], Route::Proxy);
+            if needs_token && response.canceled && response.compact_revision == 0 {
+                return None;
+            }
             self.take(shared, response)?;
             if lazy && !shared.stopped() {
                 // A slow watcher makes the member queue events. After the run all watchers are
@@ -161,6 +155,25 @@ impl Watcher {
         }
         Some(())
     }
+}
+
+/// Opens a stream with one watch. It has no deadline.
+pub async fn open(
+    shared: &Shared,
+    member: usize,
+    range: &Range,
+    start: i64,
+    prev_kv: bool,
+) -> Option<(WatchRequests, Streaming<WatchResponse>)> {
+    let (requests, incoming) = WatchRequests::new(range, start, prev_kv);
+    let opening = async {
+        let channel = channel(&shared.endpoints[member], Duration::from_secs(3600));
+        let token = Token::default();
+        shared.admit(member, &channel, &token).await;
+        let client = WatchClient::with_interceptor(channel, token);
+        client.max_decoding_message_size(usize::MAX).watch(incoming).await
+    };
+    Some((requests, tokio::time::timeout(IDLE_TIMEOUT, opening).await.ok()?.ok()?.into_inner()))
 }
 
 /// Converts an event from its message.

@@ -20,6 +20,12 @@ impl Range {
         Self { from: "\0".into(), to: "\0".into() }
     }
 
+    /// The keys that the log covers. A key that begins with `~` may have its history compacted at
+    /// any time, which would cancel a watch of all keys.
+    pub fn logged() -> Self {
+        Self { from: "\0".into(), to: "~".into() }
+    }
+
     /// Whether a key is in the range.
     pub fn contains(&self, key: &str) -> bool {
         self.from.as_str() <= key && (self.to == "\0" || key < self.to.as_str())

@@ -18,7 +18,7 @@ const SHARED_PADDING_BYTES: std::ops::Range<usize> = 1400..2400;
 
 /// Chooses the operations of one client.
 pub struct Chooser {
-    random: StdRng,
+    pub(super) random: StdRng,
     client: usize,
     sequence: u64,
     /// Some values are up to this large.

@@ -8,10 +8,11 @@ use std::ffi::{CStr, c_char, c_int, c_uint, c_void};
 /// The working directory, by a name that is the same in every run.
 pub const WORKING_DIRECTORY: &CStr = c"/proc/self/cwd";
 
-/// Keeps aws-lc from using the instructions RDRAND and RNDR.
+/// Keeps aws-lc from using the instructions RDRAND, RDSEED and RNDR. Without the second mask for
+/// x86, it would also give up all newer instructions, which make a handshake much faster.
 pub fn hide_hardware_entropy() {
     for (name, mask) in
-        [(c"OPENSSL_ia32cap", c"~0x4000000000000000"), (c"OPENSSL_armcap", c"~0x20000")]
+        [(c"OPENSSL_ia32cap", c"~0x4000000000000000:~0x40000"), (c"OPENSSL_armcap", c"~0x20000")]
     {
         // SAFETY: both are C strings, and the process has only one thread so far.
         unsafe { libc::setenv(name.as_ptr(), mask.as_ptr(), 1) };

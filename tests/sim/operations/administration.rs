@@ -1,26 +1,21 @@
 //! Switches that an operator uses once: a downgrade and its cancellation, and turning
-//! authentication off and on. Every member must show the new setting, also after a power cut of
-//! all.
+//! authentication off and on. Every member must show the new setting, also after faults.
 
-use super::{Actor, Phase};
 use crate::checks;
-use crate::cluster::{Cluster, name, until_ok, until_ok_at};
-use crate::faults::{self, Fault};
+use crate::cluster::{Cluster, name};
+use crate::episodes::{Demand, beside};
+use crate::requests::{until_ok, until_ok_at};
+use crate::world::Feature;
 use rusd::pb::etcdserverpb::downgrade_request::DowngradeAction;
 use rusd::pb::etcdserverpb::{self as pb, DowngradeRequest};
 
-pub const ACTOR: Actor = Actor {
-    name: "administration",
-    phase: Phase::Afterwards,
-    share: 0.2,
-    prepare: |_| true,
-    run: |cluster| Box::pin(run(cluster)),
-};
-
-async fn run(cluster: &Cluster) {
+pub async fn run(cluster: &Cluster) {
+    // The actor `users` expects that every request needs a permission.
+    let _suspended = cluster.actors.suspend();
     for is_switched in [true, false] {
         let action = if is_switched { DowngradeAction::Enable } else { DowngradeAction::Cancel };
-        let has_users = cluster.world.tokens.is_some() && !is_switched;
+        let has_users = cluster.world.has(Feature::Users) && !is_switched;
+        // An attempt that has timed out could undo the next switch, so the faults come afterwards.
         until_ok(cluster, async |mut client| {
             // The read makes this member's status current, so an earlier attempt shows there.
             client.get("other/alive").await?;
@@ -34,12 +29,9 @@ async fn run(cluster: &Cluster) {
             }
         })
         .await;
-        if cluster.chance(0.5) {
-            faults::inject(cluster, Fault::Blackout).await;
-            faults::heal(cluster);
-        }
+        beside(cluster, Demand::Progress, cluster.pause(2)).await;
         checks::recovery(cluster).await;
-        for seat in cluster.members() {
+        for seat in cluster.voters() {
             let shown = until_ok_at(seat, async |mut client| {
                 let downgrade = client.status().await?.downgrade_info.unwrap_or_default();
                 let users = client.auth.auth_status(pb::AuthStatusRequest {}).await?;

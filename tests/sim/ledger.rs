@@ -1,8 +1,8 @@
 //! Writes of new keys, with what their clients were told. An acknowledged write must be there in
 //! the end, and a refused one must not.
 
-use crate::checks::REQUEST_TIMEOUT;
-use crate::cluster::{Cluster, until_ok};
+use crate::cluster::Cluster;
+use crate::requests::{REQUEST_TIMEOUT, until_ok};
 use rusd::pb::etcdserverpb::{DeleteRangeRequest, RangeRequest};
 use rusd_testkit::client::Client;
 use rusd_testkit::values::incompressible;
@@ -19,13 +19,13 @@ pub enum Outcome {
 
 pub struct Ledger {
     /// It ends with a slash.
-    pub prefix: &'static str,
+    pub prefix: String,
     /// By the number in the key.
     outcomes: RefCell<Vec<Outcome>>,
 }
 
 impl Ledger {
-    pub fn new(prefix: &'static str) -> Self {
+    pub fn new(prefix: String) -> Self {
         Self { prefix, outcomes: RefCell::default() }
     }
 
@@ -44,9 +44,9 @@ impl Ledger {
 
     /// Compares the store with the outcomes, and deletes the keys. Returns their size.
     pub async fn settle(&self, cluster: &Cluster) -> usize {
-        let (key, range_end) = (self.prefix, format!("{}z", self.prefix));
+        let (key, range_end) = (&*self.prefix, format!("{}z", self.prefix));
         let range = RangeRequest {
-            key: key.into(),
+            key: key.to_owned().into(),
             range_end: range_end.clone().into(),
             ..Default::default()
         };
@@ -63,8 +63,11 @@ impl Ledger {
                 ));
             }
         }
-        let delete =
-            DeleteRangeRequest { key: key.into(), range_end: range_end.into(), prev_kv: false };
+        let delete = DeleteRangeRequest {
+            key: key.to_owned().into(),
+            range_end: range_end.into(),
+            prev_kv: false,
+        };
         until_ok(cluster, async |mut client| client.kv.delete_range(delete.clone()).await).await;
         found.iter().map(|kv| kv.key.len() + kv.value.len()).sum()
     }

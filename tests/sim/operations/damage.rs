@@ -1,10 +1,14 @@
-//! An episode that damages one member, and crashes it during its repair. Nobody else may exit or
-//! stop serving, `/health` must tell the truth, and the member must return without an operator.
+//! One member is damaged, and crashes during its repair. No other member may exit or stop
+//! serving, `/health` must tell the truth, and the member must return without an operator.
 
-use crate::balancer;
-use crate::checks::{self, RETRY_DELAY};
-use crate::cluster::{Cluster, client_url, directory, name, request};
+use super::members::{add_voter, ensure_voters};
+use super::stays_quiet;
+use crate::cluster::{Cluster, client_url, directory, name};
+use crate::episodes::{Demand, beside};
 use crate::faults::{self, break_links};
+use crate::requests::{REQUEST_TIMEOUT, RETRY_DELAY, request};
+use crate::world::Feature;
+use crate::{balancer, checks};
 use rand::distr::{Alphanumeric, SampleString};
 use rusd_sim::protocol::{Command, Disk, DiskFault, Link};
 use rusd_testkit::client::http_request;
@@ -27,12 +31,21 @@ enum Damage {
     FlippedBitsBetweenPeers,
 }
 
-/// The cluster must have recovered. A member may join meanwhile.
-pub async fn episode(cluster: &Cluster, seat: usize) {
+pub async fn run(cluster: &Cluster) {
     use Damage::*;
-    let members = cluster.members();
-    fill_frames(cluster, seat).await;
-    let damage = cluster.pick(&[
+    ensure_voters(cluster, 3).await;
+    let standbys = cluster.standbys();
+    let is_standby = !standbys.is_empty() && cluster.chance(0.3);
+    let seat = if is_standby { cluster.pick(&standbys) } else { cluster.victim().await };
+    let flags = &cluster.seats[seat].bootstrap_flags;
+    flags.borrow_mut().push("--rusd-repair=rejoin".into());
+    if !cluster.world.has(Feature::Rejoining) {
+        cluster.stop(seat, Command::Kill);
+        cluster.restart(seat);
+        checks::recovery(cluster).await;
+    }
+    fill_frames(cluster, cluster.pick(&cluster.voters())).await;
+    let kinds = [
         FlippedBit,
         FlippedBit,
         FlippedBit,
@@ -41,16 +54,37 @@ pub async fn episode(cluster: &Cluster, seat: usize) {
         Disk(DiskFault::ReadErrors),
         Disk(DiskFault::Hung),
         FlippedBitsBetweenPeers,
-    ]);
+    ];
+    let is_quiet = stays_quiet(cluster, 0.35);
+    // A third replacement in a day would end all repairs.
+    let may_replace = cluster.memory.damages.replace(cluster.memory.damages.get() + 1) < 2;
+    let damage = cluster.pick(if may_replace { &kinds } else { &kinds[kinds.len() - 2..] });
     println!("FAULT {damage:?} at {}", name(seat));
     let is_of_data = !matches!(damage, FlippedBitsBetweenPeers | Disk(DiskFault::Hung));
     cluster.seats[seat].is_in_transition.set(is_of_data);
     inject(cluster, seat, damage);
-    let watchers = members.into_iter().map(|seat| check_health(cluster, seat));
-    tokio::select! {
-        _ = futures::future::join_all(watchers) => {}
-        () = balancer::check(cluster, seat), if !matches!(damage, FlippedBitsBetweenPeers) => {}
-        () = endure(cluster, seat, damage) => {}
+    if is_quiet {
+        let watchers = cluster.voters().into_iter().map(|seat| check_health(cluster, seat));
+        let has_room = cluster.members().len() < cluster.seats.len() && cluster.voters().len() < 5;
+        let watched = async {
+            let is_balanced = !is_standby && !matches!(damage, FlippedBitsBetweenPeers);
+            tokio::select! {
+                _ = futures::future::join_all(watchers) => {}
+                () = balancer::check(cluster, seat), if is_balanced => {}
+                () = endure(cluster, seat, damage) => {}
+            }
+            faults::heal(cluster);
+        };
+        let change = async {
+            if has_room && cluster.chance(0.5) {
+                println!("a member is damaged during a change");
+                cluster.pause(4).await;
+                add_voter(cluster).await;
+            }
+        };
+        tokio::join!(watched, change);
+    } else {
+        beside(cluster, Demand::Progress, cluster.pause(8)).await;
     }
     faults::heal(cluster);
     checks::recovery(cluster).await;
@@ -61,13 +95,14 @@ pub async fn episode(cluster: &Cluster, seat: usize) {
         checks::recovery(cluster).await;
     }
     cluster.seats[seat].is_in_transition.set(false);
+    flags.borrow_mut().pop();
 }
 
 /// Small values alone would stay in the write buffer.
 async fn fill_frames(cluster: &Cluster, seat: usize) {
     for number in 0..3 {
         let value = Alphanumeric.sample_string(&mut *cluster.random.borrow_mut(), 33_000);
-        let put = request(seat, checks::REQUEST_TIMEOUT, async |client| {
+        let put = request(seat, REQUEST_TIMEOUT, async |client| {
             client.put(format!("other/bulk/{number}"), value).await
         });
         println!("bulk: {:?}", put.await);
@@ -76,7 +111,7 @@ async fn fill_frames(cluster: &Cluster, seat: usize) {
 
 async fn endure(cluster: &Cluster, seat: usize, damage: Damage) {
     if matches!(damage, Damage::Disk(_) | Damage::FlippedBitsBetweenPeers) {
-        tokio::time::sleep(HEALTH_DELAY * cluster.pick(&[1, 2])).await;
+        tokio::time::sleep(HEALTH_DELAY * cluster.pick(&[2, 3]) / 2).await;
     } else {
         for _ in 0..cluster.pick(&[0, 0, 1, 4]) {
             cluster.pause(2).await;
@@ -153,7 +188,7 @@ async fn check_health(cluster: &Cluster, seat: usize) {
     loop {
         let works = checks::write(seat).await.and(checks::hash(seat).await);
         let page = http_request(&url, "GET", "/health", "");
-        let page = tokio::time::timeout(checks::REQUEST_TIMEOUT, page).await.ok().flatten();
+        let page = tokio::time::timeout(REQUEST_TIMEOUT, page).await.ok().flatten();
         let is_healthy = page.is_some_and(|(code, _)| code == 200);
         let since = wrong.filter(|(was, _)| *was == is_healthy).map(|(_, since)| since);
         wrong =

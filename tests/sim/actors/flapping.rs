@@ -1,10 +1,14 @@
 //! One voter has a higher leader priority. It gets the leadership after faults, the others serve
 //! without it, and it does not lead while it keeps failing.
+//!
+//! It runs alone, because each failure doubles the time that it must wait. All other properties
+//! hold with priorities too, which are a feature of many worlds.
 
-use super::{Actor, Phase};
-use crate::checks::{self, RETRY_DELAY};
+use super::Loner;
+use crate::checks;
 use crate::cluster::{Cluster, name};
-use crate::scenario::episode;
+use crate::episodes::{Demand, episode};
+use crate::requests::RETRY_DELAY;
 use rusd_sim::protocol::Command;
 use std::time::Duration;
 use tokio::time::sleep;
@@ -13,25 +17,24 @@ use tokio::time::sleep;
 /// second, and look at the result once a second.
 const OBSERVATION_TIME: Duration = Duration::from_secs(4);
 
-pub const ACTOR: Actor = Actor {
-    name: "priorities",
-    phase: Phase::Afterwards,
-    share: 0.25,
-    prepare: |world| world.members >= 3 && !world.has_former_members && world.is_fast(),
+pub const LONER: Loner = Loner {
+    name: "Flapping",
+    share: 0.15,
+    prepare: |world| world.longest_sync() <= Duration::from_millis(5),
     run: |cluster| Box::pin(run(cluster)),
 };
 
 async fn run(cluster: &Cluster) {
-    let mut others = cluster.members();
+    let mut others = cluster.voters();
     let preferred = others.swap_remove(cluster.between(0..others.len()));
-    if others.len() < 2 {
+    if others.len() < 2 || !cluster.world.is_fast(&cluster.voters()) {
         return;
     }
     let flags = &cluster.seats[preferred].bootstrap_flags;
-    flags.borrow_mut().push("--rusd-leader-priority=1".into());
-    cluster.stop(preferred, Command::Kill);
-    cluster.restart(preferred);
-    episode(cluster, false).await;
+    flags.borrow_mut().push("--rusd-leader-priority=2".into());
+    // The members forget its earlier failures.
+    cluster.restart_all_with(Vec::new()).await;
+    episode(cluster, Demand::Progress).await;
     while cluster.leader().await != Some(preferred) {
         sleep(RETRY_DELAY * 5).await;
     }
@@ -41,7 +44,7 @@ async fn run(cluster: &Cluster) {
     sleep(OBSERVATION_TIME).await;
     for round in 0..4 {
         cluster.stop(preferred, Command::Kill);
-        checks::writes_through(cluster, &others).await;
+        checks::served_by(cluster, &others).await;
         sleep(cluster.world.election_timeout * 3).await;
         let leader = loop {
             match cluster.leader().await {

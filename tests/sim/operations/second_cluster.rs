@@ -1,9 +1,9 @@
 //! A cluster of one member beside the main one. No check relies on its history.
 
-use crate::checks;
-use crate::cluster::{Cluster, client_url, directory, host, listen_peer_url, until_ok_at};
-use crate::membership::copy_directory;
-use crate::security;
+use super::wipes::replace_directory;
+use crate::cluster::{Cluster, client_url, directory, host, listen_peer_url, wipe};
+use crate::requests::{disconnect, until_ok_at};
+use crate::{checks, operator, security};
 use rusd_sim::protocol::{Command, Machine};
 use std::path::PathBuf;
 
@@ -49,12 +49,14 @@ impl<'a> Member<'a> {
             format!("--listen-peer-urls={}", listen_peer_url(SEAT)),
         ]);
         flags.extend(flag.map(String::from));
+        wipe(SEAT);
         let member = Self { cluster, flags };
         member.restart();
         member
     }
 
     fn restart(&self) {
+        disconnect(SEAT);
         self.cluster.execute(Command::Start(host(SEAT), Machine::default(), self.flags.clone()));
     }
 
@@ -90,16 +92,10 @@ impl<'a> Member<'a> {
             std::fs::write("../second.db", &saved.snapshot).expect("the real disk works");
             let words = ["snapshot", "restore", "../second.db"].iter().chain(flags);
             let arguments = words.map(ToString::to_string).chain(identity()).collect();
-            let (code, output) = self.cluster.run_tool(arguments).await;
-            assert_eq!(code, Some(0), "{output}");
+            assert!(operator::run(self.cluster, None, arguments).await.is_success());
         } else {
             replace_directory(&saved.directory, &data());
         }
         self.restart();
     }
-}
-
-fn replace_directory(from: &std::path::Path, to: &std::path::Path) {
-    let _ = std::fs::remove_dir_all(to);
-    std::fs::create_dir(to).and_then(|()| copy_directory(from, to)).expect("the real disk works");
 }

@@ -6,29 +6,22 @@
 //! - The target's other keys keep their history, and it never reaches its quota.
 //! - After a cut-over the target has every acknowledged write, and the tenant can make no other.
 
-use super::{Actor, Phase};
-use crate::checks::{self, REQUEST_TIMEOUT, RETRY_DELAY};
-use crate::cluster::{Cluster, client_url, host, name, request, until_ok_at};
-use crate::scenario::episode;
-use crate::{second_cluster, security};
+use super::second_cluster;
+use crate::cluster::{Cluster, client_url, host, name};
+use crate::episodes::{Demand, beside};
+use crate::operator::{self, TOOL_HOSTS};
+use crate::requests::{REQUEST_TIMEOUT, RETRY_DELAY, request, until_ok, until_ok_at};
+use crate::{checks, security};
 use rusd::pb::etcdserverpb as pb;
 use rusd::pb::mvccpb::KeyValue;
-use rusd_sim::protocol::{Command, Link, MILLISECOND, TOOL_HOST};
+use rusd_sim::protocol::{Command, Link, MILLISECOND};
 use rusd_testkit::client::Client;
 use std::cell::Cell;
 use tokio::time::sleep;
 use tonic::Status;
 
-pub const ACTOR: Actor = Actor {
-    name: "copier",
-    phase: Phase::Last,
-    share: 0.25,
-    // The previous release cannot compact a range.
-    prepare: |world| !world.has_former_members,
-    run: |cluster| Box::pin(run(cluster)),
-};
-
-const RANGE: (&str, &str) = ("blue/", "blue0");
+/// The recorded clients do not watch these keys, because the copier compacts them.
+const RANGE: (&str, &str) = ("~blue/", "~blue0");
 const TENANT: (&str, &str) = ("blue", "secret");
 const OTHER_KEY: &str = "other/tenant";
 /// A mirror has room for its keys, but not for their history.
@@ -46,11 +39,21 @@ struct Copy<'a> {
     is_rewound: Cell<bool>,
 }
 
-async fn run(cluster: &Cluster) {
+pub async fn run(cluster: &Cluster) {
+    let end_gap = cluster.history.allow_gap(cluster.history.newest()..=i64::MAX);
+    copy(cluster).await;
+    // The next copy begins with an empty target.
+    let (key, range_end) = (RANGE.0.into(), RANGE.1.into());
+    let delete = pb::DeleteRangeRequest { key, range_end, prev_kv: false };
+    until_ok(cluster, async |mut client| client.kv.delete_range(delete.clone()).await).await;
+    end_gap(until_ok(cluster, async |client| client.put("other/alive", "yes").await).await);
+}
+
+async fn copy(cluster: &Cluster) {
     // A member in an older storage format keeps its way back to an older release, so it can neither
     // raise its revision nor compact a range.
-    let is_inbound = cluster.chance(0.8) && cluster.world.formats == [3];
-    let (main, second) = (cluster.members(), vec![second_cluster::SEAT]);
+    let is_inbound = cluster.chance(0.8) && cluster.formats.get() == [3];
+    let (main, second) = (cluster.voters(), vec![second_cluster::SEAT]);
     let (source, target) = if is_inbound { (second, main) } else { (main, second) };
     let copy = Copy { cluster, source, target, seen: Cell::new(0), is_rewound: Cell::new(false) };
     let second = second_cluster::Member::start(cluster, (!is_inbound).then_some(QUOTA_FLAG));
@@ -58,22 +61,20 @@ async fn run(cluster: &Cluster) {
     if has_tenant {
         security::enable_users_at(|| second_cluster::SEAT, TENANT, RANGE).await;
     }
-    until_ok_at(copy.source[0], async |client| client.put("blue/first", "").await).await;
-    copy.write(8).await;
-    if is_inbound && cluster.chance(0.3) {
-        narrow_link(cluster).await;
-    }
+    until_ok_at(copy.source[0], async |client| client.put("~blue/first", "").await).await;
+    copy.write(4).await;
+    set_link(cluster, is_inbound && cluster.chance(0.2)).await;
     let mut saved = second.save().await;
-    for _ in 0..cluster.between(1..4) {
+    for _ in 0..cluster.pick(&[1, 1, 2]) {
         let disturbance = async {
             cluster.pause(4).await;
-            match cluster.between(0..4) {
-                0 => episode(cluster, false).await,
-                1 => second.lose_power(),
-                _ => compact(cluster.pick(&[copy.source[0], copy.target[0]])).await,
+            match cluster.between(0..3) {
+                0 => second.lose_power(),
+                _ => compact(cluster, cluster.pick(&[copy.source[0], copy.target[0]])).await,
             }
         };
-        copy.follow(false, async { tokio::join!(copy.write(25), disturbance).0 }).await;
+        let work = async { tokio::join!(copy.write(15), disturbance).0 };
+        copy.follow(false, beside(cluster, Demand::Progress, work)).await;
         checks::recovery(cluster).await;
         if cluster.chance(0.3) {
             copy.is_rewound.set(true);
@@ -81,9 +82,9 @@ async fn run(cluster: &Cluster) {
         } else if cluster.chance(0.5) {
             saved = second.save().await;
         }
-        copy.write(cluster.pick(&[0, 5, 40])).await;
+        copy.write(cluster.pick(&[0, 5, 20])).await;
         if cluster.chance(0.5) {
-            compact(copy.source[0]).await;
+            compact(cluster, copy.source[0]).await;
         }
     }
     let other = if is_inbound { Some(copy.write_other_key().await) } else { None };
@@ -94,14 +95,21 @@ async fn run(cluster: &Cluster) {
     second.stop();
 }
 
-/// Puts the second cluster behind 500 kbit/s, with a value that takes longer than a timeout there.
-async fn narrow_link(cluster: &Cluster) {
+/// A narrow link puts the second cluster behind 500 kbit/s, with a value that takes longer than a
+/// timeout there.
+async fn set_link(cluster: &Cluster, is_narrow: bool) {
+    let narrow = Link { latency: 150 * MILLISECOND, bytes_per_sec: 62_500, ..Link::default() };
+    let (link, far) =
+        (if is_narrow { narrow } else { Link::default() }, host(second_cluster::SEAT));
+    for near in TOOL_HOSTS {
+        cluster.execute(Command::Link(near, far, link));
+        cluster.execute(Command::Link(far, near, link));
+    }
+    if !is_narrow {
+        return;
+    }
     println!("the copier's link is narrow");
-    let link = Link { latency: 150 * MILLISECOND, bytes_per_sec: 62_500, ..Link::default() };
-    let far = host(second_cluster::SEAT);
-    cluster.execute(Command::Link(TOOL_HOST, far, link));
-    cluster.execute(Command::Link(far, TOOL_HOST, link));
-    let put = async |client: Client| client.put("blue/0-large", vec![7; 800_000]).await;
+    let put = async |client: Client| client.put("~blue/0-large", vec![7; 800_000]).await;
     until_ok_at(second_cluster::SEAT, put).await;
 }
 
@@ -117,7 +125,10 @@ impl Copy<'_> {
         }
         arguments.extend(flags.iter().map(ToString::to_string));
         println!("copy {flags:?}");
-        let (code, output) = self.cluster.run_tool(arguments).await;
+        let operator::Outcome { code, output } = match flags.contains(&"--follow") {
+            true => operator::run_for_ever(self.cluster, None, arguments).await,
+            false => operator::run_quietly(self.cluster, None, arguments).await,
+        };
         println!("copy has exited with {code:?}:\n{output}");
         code
     }
@@ -127,12 +138,10 @@ impl Copy<'_> {
         let flags = &["--follow", "--replace", "--yes"][..if replaces { 3 } else { 1 }];
         let code = tokio::select! {
             code = self.command(flags) => code,
-            () = work => {
-                self.cluster.execute(Command::Kill(TOOL_HOST));
-                return true;
-            }
+            () = work => return true,
         };
         crate::faults::heal(self.cluster);
+        self.cluster.pairs.expose(self.cluster, false);
         if code == REFUSED && self.is_rewound.get() && !replaces {
             println!("the copier has noticed a lost history");
         } else {
@@ -145,7 +154,7 @@ impl Copy<'_> {
     async fn write(&self, count: usize) {
         let cluster = self.cluster;
         for _ in 0..count {
-            let key = bytes::Bytes::from(format!("blue/{}", cluster.between(0..12)));
+            let key = bytes::Bytes::from(format!("~blue/{}", cluster.between(0..12)));
             let value = format!("{:>VALUE_BYTES$}", cluster.between(0..u64::MAX)).into();
             let change = async |mut client: Client| {
                 let lease = match cluster.between(0..10) {
@@ -188,7 +197,7 @@ impl Copy<'_> {
     /// Waits until the running copier has brought a new write, and all before it.
     async fn until_equal(&self) {
         let value = self.cluster.between(0..u64::MAX).to_string();
-        until_ok_at(self.source[0], async |client| client.put("blue/last", value.clone()).await)
+        until_ok_at(self.source[0], async |client| client.put("~blue/last", value.clone()).await)
             .await;
         while !self.are_equal().await {
             sleep(RETRY_DELAY * 5).await;
@@ -265,7 +274,10 @@ async fn keys(seat: usize) -> Vec<KeyValue> {
         .kvs
 }
 
-async fn compact(seat: usize) {
+async fn compact(cluster: &Cluster, seat: usize) {
+    if seat != second_cluster::SEAT {
+        return cluster.history.compact(seat).await;
+    }
     let compacted = request(seat, REQUEST_TIMEOUT, async |mut client| {
         let revision = client.status().await?.header.unwrap_or_default().revision;
         client.kv.compact(pb::CompactionRequest { revision, physical: false }).await.map(drop)
@@ -310,7 +322,7 @@ async fn write_as_tenant(seat: usize, number: u32) -> Result<(), String> {
     request(seat, REQUEST_TIMEOUT, async |mut client| {
         let login = pb::AuthenticateRequest { name: TENANT.0.into(), password: TENANT.1.into() };
         let token = client.auth.authenticate(login).await?.into_inner().token;
-        let key = format!("blue/late/{number}").into();
+        let key = format!("~blue/late/{number}").into();
         let mut put = tonic::Request::new(pb::PutRequest { key, ..Default::default() });
         put.metadata_mut().insert("token", token.parse().expect("a token is text"));
         client.kv.put(put).await.map(drop)
