@@ -238,7 +238,7 @@ mod tests {
         let metrics = Metrics::default();
         assert_eq!(
             metrics.methods.len(),
-            6 + 1 + 5 + 5 + 8 + 17 + 2 + 5 + 3 + 5 + 3 + 1 + 1 + 2 + 5
+            6 + 1 + 5 + 5 + 8 + 17 + 2 + 5 + 3 + 5 + 3 + 1 + 1 + 2 + 6
         );
         assert_eq!(
             metrics.method("/etcdserverpb.Watch/Watch").expect("it is etcd's").kind,

@@ -146,7 +146,7 @@ mod tests {
     #[test]
     fn each_path_leads_to_a_method() {
         let rows = PATHS.iter().map(|(_, methods)| methods.len()).sum::<usize>();
-        assert_eq!((rows, METHODS.len()), (68, 68));
+        assert_eq!((rows, METHODS.len()), (69, 69));
         assert!(
             find("/v3/watch")
                 .is_some_and(|method| method.is_client_streaming && method.is_server_streaming)
