@@ -123,6 +123,11 @@ impl Liveness {
         self.listed_as_standby_at.subscribe()
     }
 
+    /// Must be called when another incarnation begins, because its log has other indexes.
+    pub fn forget_listing(&self) {
+        self.listed_as_standby_at.send_replace(0);
+    }
+
     /// Changes whenever a member becomes reachable or unreachable.
     pub fn watch(&self) -> watch::Receiver<u64> {
         self.changed.subscribe()
@@ -222,6 +227,7 @@ impl Liveness {
     /// Sends one ping and returns the response.
     async fn ping(&self, id: u64) -> Result<PingResponse, CallError> {
         let (metrics, begin) = (self.links.metrics(id), Instant::now());
+        let incarnation = self.links.roster.caller().incarnation;
         let ping = |mut client: Client, request| async move { client.ping(request).await };
         let answer = self
             .links
@@ -240,10 +246,13 @@ impl Liveness {
         let answer = answer?;
         self.links.set_rejection(id, None);
         self.links.conflicts.resolve(id);
-        self.listed_as_standby_at.send_if_modified(|known| {
-            let before = std::mem::replace(known, answer.caller_is_standby_at.max(*known));
-            before != *known
-        });
+        // A promotion may have overtaken the response.
+        if incarnation == self.links.roster.caller().incarnation {
+            self.listed_as_standby_at.send_if_modified(|known| {
+                let before = std::mem::replace(known, answer.caller_is_standby_at.max(*known));
+                before != *known
+            });
+        }
         metrics.round_trips.0.took(begin.elapsed());
         Ok(answer)
     }

@@ -97,6 +97,32 @@ async fn a_voter_that_slept_through_a_switch_is_promoted_with_its_site() {
     assert_eq!(read.as_deref(), Some(&b"one voter"[..]));
 }
 
+/// The peer that has told it of the switch is lost too, and had a much longer log.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_promoted_voter_forgets_that_it_was_listed_as_a_standby() {
+    let mut sites = Sites::start(2, &[]).await;
+    for member in [1, 2] {
+        sites.set_role(member, false).await;
+    }
+    sites.replicate("three voters", [1, 2]).await;
+    sites.cluster.make_leader(0).await;
+    sites.cluster.terminate(2).await;
+    for _ in 0..50 {
+        sites.put(0, "k", "lost").await;
+    }
+    for member in [2, 1] {
+        sites.set_role(member, true).await;
+    }
+    sites.replicate("one voter", [1]).await;
+    sites.cluster.kill(0);
+    sites.cluster.start(2);
+    let status = || async { sites.cluster.client(2).status().await.ok() };
+    eventually("its role", || async { status().await.filter(|it| it.is_learner) }).await;
+    sites.cluster.kill(1);
+    sites.run(&[2], "promote --yes");
+    sites.put(2, "k", "promoted").await;
+}
+
 /// The standbys reach the voter only through the connections that it has opened. Those stay open
 /// when it hangs, and the first step of the promotion writes to them.
 #[tokio::test(flavor = "multi_thread")]

@@ -14,12 +14,23 @@ pub(super) fn is_after(server: &Server, index: u64) -> bool {
     *server.members.presence().listed_as_standby_at().borrow() > index
 }
 
-/// Makes this member serve as a standby until it has applied that membership. It never returns.
+/// Makes this member serve as a standby until it has applied that membership, or until a promotion
+/// begins another incarnation. It never returns.
 pub(super) async fn watch(server: &Server) {
-    let mut listed = server.members.presence().listed_as_standby_at();
-    listed.mark_changed();
-    // `server` keeps the sender alive.
-    while listed.changed().await.is_ok() {
-        server.consensus.role.update(|sources| sources.standby_at = *listed.borrow());
+    let liveness = server.members.presence();
+    let (mut listed, mut members) =
+        (liveness.listed_as_standby_at(), server.state.members_changed());
+    let mut incarnation = server.state.incarnation();
+    loop {
+        if std::mem::replace(&mut incarnation, server.state.incarnation()) != incarnation {
+            liveness.forget_listing();
+        }
+        let standby_at = *listed.borrow_and_update();
+        server.consensus.role.update(|sources| sources.standby_at = standby_at);
+        // `server` keeps the senders alive.
+        let _ = tokio::select! {
+            changed = listed.changed() => changed,
+            changed = members.changed() => changed,
+        };
     }
 }
