@@ -134,6 +134,7 @@ impl Connection {
 
     /// The outgoing half of the append stream. Encodes requests until the route is `replaced`.
     fn outgoing<S>(
+        metrics: Arc<PeerMetrics>,
         replaced: CancellationToken,
         mut acknowledged: Option<LogPosition>,
         sent: Arc<Sent>,
@@ -145,7 +146,9 @@ impl Connection {
         // This closes the stream even while it is idle.
         input.take_until(Box::pin(replaced.cancelled_owned())).map(move |request| {
             let last = request.entries.last().map(|entry| entry.log_id).or(request.prev_log_id);
-            sent.last.fetch_max(last.map_or(0, |last| last.index), Relaxed);
+            let last = last.map_or(0, |last| last.index);
+            sent.last.fetch_max(last, Relaxed);
+            metrics.last_sent_index.fetch_max(last, Relaxed);
             // Only the first request carries the acknowledged position: the peer can lose that only
             // across a restart, which closes the stream.
             let message = codec::append_to(request, acknowledged.take());
@@ -223,7 +226,13 @@ impl RaftNetworkV2<TypeConfig> for Connection {
             // earlier stream. It closes with the connection.
             let sent = Arc::new(Sent::default());
             let acknowledged = self.acknowledged.lock().in_term(term);
-            let outgoing = Self::outgoing(replaced.clone(), acknowledged, sent.clone(), input);
+            let outgoing = Self::outgoing(
+                self.metrics.clone(),
+                replaced.clone(),
+                acknowledged,
+                sent.clone(),
+                input,
+            );
             let responses = tokio::select! {
                 responses = self.call(None, outgoing, open) => responses?,
                 () = replaced.cancelled() => return Err(unreachable("the route has changed")),

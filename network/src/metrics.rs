@@ -41,6 +41,8 @@ pub struct PeerMetrics {
     pub allows_slack: AtomicBool,
     /// When the peer last granted this member a pre-vote.
     pub pre_voted: LastSeen,
+    /// No later entry has left this process for the peer.
+    pub last_sent_index: AtomicU64,
     /// Held by the peer's newest append stream. An older one may linger after a partition.
     pub(crate) append_stream: Mutex<Weak<()>>,
     confirmations: AtomicU64,

@@ -413,8 +413,7 @@ async fn by_default_a_damaged_log_takes_the_printed_command() {
 }
 
 /// The standby would apply the write that fails here, so it cannot stay a member.
-#[tokio::test(flavor = "multi_thread")]
-async fn a_damaged_sole_voter_does_not_wait_for_an_absent_standby() {
+async fn filled_with_a_standby() -> Cluster {
     let mut cluster = filled(1, &[]).await;
     rusd_testkit::operator::newcomer(&mut cluster, &QUICK);
     let body = format!(r#"{{"peer_urls": ["{}"]}}"#, cluster.members[1].peer_url());
@@ -428,9 +427,32 @@ async fn a_damaged_sole_voter_does_not_wait_for_an_absent_standby() {
     );
     rusd_testkit::operator::start_joining(&mut cluster, 1, &[0]);
     cluster.wait_ready(1).await;
+    cluster
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_damaged_sole_voter_fails_no_write_that_a_standby_may_have_served() {
+    let mut cluster = filled_with_a_standby().await;
+    let mut client = cluster.client(0);
+    flip(&cluster, 0, 2, 3).await;
+    // The write arrives in the socket of the stopped process.
+    cluster.stop(1);
+    let keep = pb::PutRequest { key: key(2).into(), ignore_value: true, ..Default::default() };
+    client.kv.put(keep).await.expect_err("it needs the value");
+    let waits = || cluster.log(0).contains("waiting for a standby").then_some(());
+    eventually("the decision", || async { waits() }).await;
+    cluster.resume(1);
+    let range = pb::RangeRequest { key: key(2).into(), ..Default::default() };
+    let read = retry("a read", || async { cluster.client(0).kv.range(range.clone()).await }).await;
+    assert_eq!(read.get_ref().kvs[0].version, 2);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_damaged_sole_voter_does_not_wait_for_an_absent_standby() {
+    let mut cluster = filled_with_a_standby().await;
     cluster.kill(1);
     flip(&cluster, 0, 2, 3).await;
-    let mut client = Client::long_timeout(&url);
+    let mut client = Client::long_timeout(&cluster.members[0].client_url());
     assert_damaged(&client.get(key(2)).await.expect_err("two bits"));
     wait_for_condition(&cluster, 0, "only_copy").await;
     let keep = pb::PutRequest { key: key(2).into(), ignore_value: true, ..Default::default() };

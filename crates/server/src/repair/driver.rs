@@ -31,6 +31,7 @@ pub(super) struct Driver<'a> {
     pub state: &'a Arc<rusd_storage::apply::State>,
     pub engine: &'a Engine,
     pub consensus: &'a Consensus,
+    pub liveness: &'a rusd_network::Liveness,
     pub repair: &'a Repair,
     pub shared: Mutex<Shared>,
 }
@@ -227,7 +228,7 @@ impl Driver<'_> {
     }
 
     /// Whether this repair has given its peers enough time.
-    pub fn has_waited(&self) -> bool {
+    fn has_waited(&self) -> bool {
         self.shared.lock().attempts.has_waited()
     }
 

@@ -208,8 +208,9 @@ pub fn run(server: &Server, known: Vec<InitialMember>) -> BoxFuture<'_, ()> {
         if repair.record.borrow().is_rejoining() {
             repair.update(engine, |it| (it.must_rejoin, it.replacement) = (false, None)).await;
         }
-        let shared = Default::default();
-        let driver = Driver { config, identity, state, engine, consensus, repair, shared };
+        let (liveness, shared) = (server.members.presence(), Default::default());
+        let driver =
+            Driver { config, identity, state, engine, consensus, liveness, repair, shared };
         tokio::join!(
             driver.run(|is_beyond_doubt| server.propose.allow_deltas(is_beyond_doubt)),
             give_up_leadership(server),

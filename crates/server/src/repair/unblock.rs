@@ -3,7 +3,7 @@
 use super::driver::Driver;
 use super::machine::Event;
 use super::survey::Survey;
-use super::{TaskError, between_entries, is_blocked, peers};
+use super::{PEER_TIMEOUT, TaskError, between_entries, is_blocked, peers};
 use crate::Server;
 use crate::consensus::membership::MembershipChange;
 use bytes::Bytes;
@@ -14,6 +14,7 @@ use rusd_storage::LogPosition;
 use rusd_storage::apply::{Pause, quoted};
 use rusd_storage::command::{DeltaTxn, EncodedProposal};
 use rusd_storage::raft::Substitute;
+use std::sync::atomic::Ordering::Relaxed;
 
 impl Driver<'_> {
     /// Applies the backlog, up to an entry that needs a value which this member cannot get.
@@ -34,7 +35,11 @@ impl Driver<'_> {
             let is_stuck =
                 resumed.is_err() || (is_blocked(self.state) && self.state.applied() == before);
             match pause {
-                Some(_) if is_stuck && self.remove_absent_standbys().await => continue,
+                Some(Pause::Unreadable(at) | Pause::UnfitDelta(at, _))
+                    if is_stuck && self.remove_absent_standbys(at).await =>
+                {
+                    continue;
+                }
                 Some(Pause::Unreadable(at)) if is_stuck && self.reject(at).await => continue,
                 Some(Pause::UnfitDelta(_, txn)) if is_stuck => {
                     let keys: Vec<_> = txn.bases().map(|(key, _)| quoted(key)).collect();
@@ -84,26 +89,38 @@ impl Driver<'_> {
     /// Lets a sole voter go on as the only member, if no standby has responded for as long as a
     /// repair waits for any peer. Returns whether it has removed them.
     ///
-    /// They cannot stay members: they would apply the write that fails here, and give the later
-    /// ones other revisions. A removed standby exits, and keeps its intact data.
-    async fn remove_absent_standbys(&self) -> bool {
+    /// They cannot stay members: they would apply the entry `at`, which fails here, and give the
+    /// later ones other revisions. A removed standby exits, and keeps its intact data. If one may
+    /// have that entry already, its clients may have seen the write, which then must not fail.
+    async fn remove_absent_standbys(&self, at: LogPosition) -> bool {
         let me = self.me();
         let mut others = self.state.members();
         others.retain(|it| it.id != me);
         let Ok(mut next) = self.consensus.effective_membership().await else { return false };
+        let is_absent =
+            |id| self.liveness.gone(id).is_some_and(|gone| gone.since.elapsed() >= PEER_TIMEOUT);
         let is_due = self.config.repair_mode() != RepairMode::Off
-            && self.has_waited()
             && self.consensus.is_leader()
             && next.at == self.state.membership_position()
             && next.voters.iter().eq([&me])
             && !others.is_empty()
-            && others.iter().all(|it| !it.role().may_be_awaited());
+            && others.iter().all(|it| !it.role().may_be_awaited() && is_absent(it.id));
         if !is_due {
             return false;
         }
         let ids = Vec::from_iter(others.iter().map(|it| it.id));
         let survey = Survey::take(self.consensus.links(), &ids, 0).await;
         if survey.responses.iter().any(|(_, response)| response.is_some()) {
+            return false;
+        }
+        let was_sent = |id: &u64| {
+            self.consensus.links().metrics(*id).last_sent_index.load(Relaxed) >= at.index
+        };
+        if at.index < self.repair.first_new_index || ids.iter().any(was_sent) {
+            tracing::warn!(
+                index = at.index,
+                "waiting for a standby, because it may have served a write that needs a damaged value"
+            );
             return false;
         }
         next.peer_urls.retain(|id, _| *id == me);
