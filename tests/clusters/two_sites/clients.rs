@@ -7,7 +7,7 @@ use rusd_testkit::cluster::Cluster;
 use rusd_testkit::linearizability::wire::{Range, WatchRequests};
 use rusd_testkit::operator::{CALM, retry};
 use rusd_testkit::process::Process;
-use rusd_testkit::{eventually, ports, rusd, tool};
+use rusd_testkit::{TEST_TIMEOUT, eventually, ports, rusd, tool};
 use std::io::Write;
 use std::process::Command;
 use tonic::{Code, Request};
@@ -156,6 +156,29 @@ async fn a_standby_that_is_cut_off_ends_its_streams_so_that_they_resume() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_watch_from_before_a_switch_still_requires_a_leader() {
+    let mut sites = Sites::start(1, &[]).await;
+    let (_requests, mut events) = retry("a watch", || async {
+        let (requests, sent) = WatchRequests::new(&Range::everything(), 0, false);
+        let opened = sites.client(1).watch.watch(with("hasleader", "true", sent)).await?;
+        Ok((requests, opened.into_inner()))
+    })
+    .await;
+    sites.set_role(1, false).await;
+    sites.put(1, "k", "it votes").await;
+    sites.cluster.stop(0);
+    let end = async {
+        loop {
+            if let Err(status) = events.message().await {
+                break status;
+            }
+        }
+    };
+    let end = tokio::time::timeout(TEST_TIMEOUT, end).await.expect("the watch ends");
+    assert_eq!(end.message(), "etcdserver: no leader");
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn the_voters_accept_a_login_at_a_standby_that_is_cut_off() {
     let sites = Sites::start(1, &["--bcrypt-cost=4"]).await;
     for line in ["user add root:secret", "auth enable"] {
@@ -216,18 +239,24 @@ async fn the_proxies_send_their_clients_to_a_voter_while_there_is_one() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_tls_port_tells_a_gateway_its_role_and_nothing_else() {
-    let mut cluster = Cluster::prepare(1, &["--auto-tls"]);
+    let mut cluster = Cluster::prepare(2, &["--auto-tls"]);
     let port = cluster.members[0].client_port;
     for flag in ["listen", "advertise"] {
         cluster.members[0].flags.push(format!("--{flag}-client-urls=https://127.0.0.1:{port}"));
     }
+    let ask = || async {
+        let mut stream = std::net::TcpStream::connect(("127.0.0.1", port)).ok()?;
+        stream.write_all(rusd_client::ROLE_REQUEST).expect("it is sent");
+        Some(std::io::read_to_string(stream).expect("a response"))
+    };
     cluster.start(0);
-    cluster.wait_ready(0).await;
+    let starting = eventually("its port", ask).await;
+    assert!(starting.starts_with("HTTP/1.1 503"), "it waits for its peer: {starting:?}");
+    cluster.start(1);
+    eventually("its role", || async { ask().await.filter(|it| it.starts_with("HTTP/1.1 200")) })
+        .await;
     let url = cluster.members[0].client_url();
     assert_eq!(http_request(&url, "GET", "/readyz", "").await, None);
-    let mut stream = std::net::TcpStream::connect(("127.0.0.1", port)).expect("a connection");
-    stream.write_all(rusd_client::ROLE_REQUEST).expect("it is sent");
-    assert!(std::io::read_to_string(stream).expect("a response").starts_with("HTTP/1.1 200"));
 }
 
 /// Each follower has no leader for a moment, and must not say so.

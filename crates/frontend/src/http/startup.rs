@@ -15,6 +15,7 @@ use super::conn_limit::{self, ConnKind};
 use super::conn_monitor::HEADER_TIMEOUT;
 use super::serve::log_rejected;
 use super::{plain_text, sites};
+use crate::grpc::middleware::detour::role_response;
 use axum::Router;
 use axum::extract::Request;
 use axum::http::{Method, StatusCode};
@@ -165,6 +166,8 @@ async fn serve_one(
     startup: Arc<Startup>,
     served: CancellationToken,
 ) -> Option<(Stream, mpsc::Sender<Stream>)> {
+    // A gateway would take a closed connection for a server that has no roles.
+    let arrival = arrival.answering(Arc::new(|request| role_response(request, false)));
     // Probes offer both versions of HTTP, and gRPC clients only HTTP/2.
     let opened = arrival.open_preferring(Alpn::Http1).await;
     let mut stream = opened.inspect_err(|rejected| log_rejected(rejected, "client")).ok()?;

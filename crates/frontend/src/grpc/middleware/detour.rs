@@ -225,13 +225,16 @@ impl Detours {
 impl Middleware {
     /// Responds to a gateway's question for the role on a TLS port. It has no certificate.
     pub(crate) fn answer_gateway(&self, request: &[u8]) -> Option<&'static [u8]> {
-        request.starts_with(rusd_client::ROLE_REQUEST).then(|| {
-            match self.server.consensus.is_learner() {
-                true => &b"HTTP/1.1 503 Service Unavailable\r\nContent-Length: 0\r\n\r\n"[..],
-                false => &b"HTTP/1.1 200 OK\r\nContent-Length: 0\r\n\r\n"[..],
-            }
-        })
+        role_response(request, !self.server.consensus.is_learner())
     }
+}
+
+/// The response, if `request` is a gateway's question for the role.
+pub(crate) fn role_response(request: &[u8], serves_as_voter: bool) -> Option<&'static [u8]> {
+    request.starts_with(rusd_client::ROLE_REQUEST).then_some(match serves_as_voter {
+        true => b"HTTP/1.1 200 OK\r\nContent-Length: 0\r\n\r\n",
+        false => b"HTTP/1.1 503 Service Unavailable\r\nContent-Length: 0\r\n\r\n",
+    })
 }
 
 /// Tells a proxy that this is a standby.

@@ -99,12 +99,14 @@ impl Prechecks {
         self.metrics.clients.count(version, method.kind == CallKind::Unary);
         let requires_leader =
             find_header(request.headers(), "hasleader").is_some_and(|value| value == "true");
-        // A standby's lack of a leader says nothing about the cluster. After that error the Go
-        // client would give up a stream, a login or a txn, and repeat only a range.
-        if !requires_leader || (role == MemberRole::Standby && path != "/etcdserverpb.KV/Range") {
+        if !requires_leader {
             return Ok(cancel);
         }
-        if !consensus.expects_leader() {
+        // A standby's lack of a leader says nothing about the cluster. After that error the Go
+        // client would give up a stream, a login or a txn, and repeat only a range. Its streams get
+        // the token all the same, because a switch may give it a vote.
+        let is_exempt = role == MemberRole::Standby && path != "/etcdserverpb.KV/Range";
+        if !is_exempt && !consensus.expects_leader() {
             return Err(Error::NoLeader.into());
         }
         Ok((method.kind != CallKind::Unary).then(|| self.leaderless.lock().clone()))
