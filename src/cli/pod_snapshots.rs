@@ -3,7 +3,8 @@
 //! stopped for a restore, so `rusd join` restores a staged snapshot at the next start. It also
 //! restores the point of a continuous backup from which the chart starts a new cluster.
 
-use super::restore::{bump_arg, given_bump};
+use super::restore::bump_arg;
+use super::restore_point::given_bump;
 use super::utl::LocalFiles;
 use super::{EXIT_FAILURE, print, print_stderr};
 use clap::{Arg, ArgAction, ArgMatches, Command, value_parser};

@@ -13,8 +13,8 @@ use clap::parser::ValueSource;
 use clap::{Arg, ArgAction, ArgMatches, Command, value_parser};
 use rusd_backup::high_water::HighWater;
 use rusd_backup::members::{MemberChoice, MembersError};
+use rusd_backup::restore::Extras;
 use rusd_backup::restore::Restore;
-use rusd_backup::restore::{BUMP_STEP, Extras};
 use rusd_config::{Config, Discovery, Flags, ParseError, StoreUrl, urls};
 use rusd_migration::takeover::TakeOver;
 use std::error::Error;
@@ -32,12 +32,6 @@ pub(super) fn bump_arg() -> Arg {
         .value_name("N")
         .value_parser(value_parser!(i64).range(0..))
         .default_value(DEFAULT_REVISION_BUMP)
-}
-
-/// `--bump-revision`, if the operator has given it.
-pub(super) fn given_bump(matches: &ArgMatches) -> Option<i64> {
-    let is_given = matches.value_source("bump-revision") != Some(ValueSource::DefaultValue);
-    matches.get_one("bump-revision").copied().filter(|_| is_given)
 }
 
 pub fn command() -> Command {
@@ -269,9 +263,8 @@ fn restore(matches: &ArgMatches, config: &Config, flags: &Flags) -> Result<Strin
         lacks_token: config.join_existing && !flags.is_set("initial-cluster-token"),
         local,
     };
-    // A --to-point does not say how its start was chosen. The default gives a round one.
-    let is_usual = word.is_none_or(|word| word.start % BUMP_STEP == 0);
-    let adds_clock = restore.bump.is_some() && given_bump(matches).is_none() && is_usual;
+    let adds_clock = restore.bump.is_some()
+        && chosen.as_ref().map_or(restore_point::given_bump(matches).is_none(), Chosen::adds_clock);
     let extras = Extras { note: note.as_deref(), adds_clock };
     let (restored, aside) = match &chosen {
         None => restore.in_place_with(&place, &choice, None, extras)?,

@@ -3,6 +3,7 @@
 
 use super::archive::{self, Reader};
 use super::{escape_lines, print, print_stderr};
+use clap::parser::ValueSource;
 use clap::{Arg, ArgAction, ArgGroup, ArgMatches, Command, value_parser};
 use rusd_backup::continuous::ArchiveError;
 use rusd_backup::continuous::names::Cut;
@@ -23,6 +24,8 @@ const NEXT_CHANGES: usize = 5;
 const RUNNING_MS: i64 = 90_000;
 /// A key is cut to this length there.
 const KEY_BYTES_MAX: usize = 200;
+/// A start revision that is this much above a round one asks the cluster to add the clock.
+const CLOCK_MARK: i64 = 1;
 /// How long another member may take to accept a connection.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 
@@ -105,6 +108,12 @@ fn is_listening(peer_urls: &[String]) -> bool {
     runtime.is_ok_and(|runtime| runtime.block_on(probe))
 }
 
+/// `--bump-revision`, if the operator has given it.
+pub(super) fn given_bump(matches: &ArgMatches) -> Option<i64> {
+    let is_given = matches.value_source("bump-revision") != Some(ValueSource::DefaultValue);
+    matches.get_one("bump-revision").copied().filter(|_| is_given)
+}
+
 impl Chosen {
     /// Chooses the point and prints it. `member` has the flags of the member to restore.
     pub fn new(
@@ -124,7 +133,11 @@ impl Chosen {
             Some(word) => word.start,
             None if bump == 0 => resolved.point.revision,
             // Rounded, so that hosts agree even if the old cluster is still uploading.
-            None => (resolved.highest.revision / bump).saturating_add(2).saturating_mul(bump),
+            None => {
+                let round =
+                    (resolved.highest.revision / bump).saturating_add(2).saturating_mul(bump);
+                round.saturating_add(if given_bump(matches).is_none() { CLOCK_MARK } else { 0 })
+            }
         };
         let word =
             RestorePoint { timeline: resolved.window.timeline, point: resolved.point, start };
@@ -152,6 +165,12 @@ impl Chosen {
             ));
         }
         Ok(chosen)
+    }
+
+    /// Whether the cluster adds the clock to the start revision. All hosts must agree on that, so
+    /// it depends only on the word that they share.
+    pub fn adds_clock(&self) -> bool {
+        self.word.start % BUMP_STEP == CLOCK_MARK
     }
 
     fn describe(&self) -> String {

@@ -16,6 +16,8 @@ use std::io;
 use std::path::Path;
 use std::time::{Duration, UNIX_EPOCH};
 
+/// The suggested bump is a multiple of this, which is also the default of `rusd restore`.
+pub const BUMP_STEP: i64 = 1_000_000_000;
 /// Minimum term increase: more elections than can follow any backup worth restoring.
 pub(super) const TERM_JUMP_MIN: u64 = 1_000_000;
 
@@ -50,9 +52,27 @@ pub fn clock_bump() -> i64 {
     epoch.elapsed().unwrap_or_default().as_micros().min(BUMP_MAX) as i64
 }
 
-/// The revision at which this member directory was restored, if its cluster must add the clock.
-pub fn start_without_clock(member: &Path) -> Option<i64> {
-    RestoreRecord::load(member).filter(|it| it.adds_clock).map(|it| it.start.revision)
+/// A restore whose cluster must add the clock to its revision.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ClockedRestore {
+    /// The revision at which the member directory was restored.
+    pub start: i64,
+    /// The highest revision of the data that it has replaced.
+    replaced: i64,
+}
+
+impl ClockedRestore {
+    /// `None` if this member directory was not restored in that way.
+    pub fn of(member: &Path) -> Option<Self> {
+        let record = RestoreRecord::load(member).filter(|it| it.adds_clock)?;
+        Some(Self { start: record.start.revision, replaced: record.replaced.revision })
+    }
+
+    /// The revision at which the cluster begins. The clock may have gone back since the restore
+    /// has checked it.
+    pub fn first_revision(self, clock: i64) -> i64 {
+        self.start.saturating_add(clock).max(self.replaced.saturating_add(BUMP_STEP))
+    }
 }
 
 impl RestoreRecord {
@@ -109,4 +129,11 @@ impl HighWater {
     fn max(self, other: Self) -> Self {
         Self { revision: self.revision.max(other.revision), term: self.term.max(other.term) }
     }
+}
+
+#[test]
+fn a_clock_that_has_gone_back_repeats_no_revision_that_this_host_has_served() {
+    let restore = ClockedRestore { start: BUMP_STEP, replaced: 70 * BUMP_STEP };
+    assert_eq!(restore.first_revision(80 * BUMP_STEP), 81 * BUMP_STEP);
+    assert_eq!(restore.first_revision(0), 71 * BUMP_STEP);
 }

@@ -29,8 +29,8 @@ use rusd_storage::{LogPosition, REVISION_MAX, StorageError};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-/// The suggested bump is a multiple of this, which is also the default of `rusd restore`.
-pub const BUMP_STEP: i64 = 1_000_000_000;
+pub use super::high_water::BUMP_STEP;
+
 /// The term rises by one more per this many bumped revisions. So a restore that skips the revisions
 /// of an earlier one also skips its terms, even on a host without data.
 const REVISIONS_PER_TERM: u64 = 1000;

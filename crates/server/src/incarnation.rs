@@ -15,7 +15,7 @@
 
 use crate::requests::principal::Principal;
 use crate::{Error, Server};
-use rusd_backup::high_water::{clock_bump, start_without_clock};
+use rusd_backup::high_water::{ClockedRestore, clock_bump};
 use rusd_storage::Rejection;
 use rusd_storage::command::proposal::Command;
 use rusd_storage::command::{Compact, RaiseRevision};
@@ -23,21 +23,32 @@ use std::time::{Duration, Instant};
 
 const RETRY_DELAY: Duration = Duration::from_millis(10);
 
+/// What the clock adds to the revision.
+pub(crate) fn clock() -> i64 {
+    let bump = clock_bump();
+    if bump == 0 {
+        tracing::warn!(
+            "this host's clock is before 2025, so it cannot keep the revisions apart from those of \
+             an earlier restore or promotion"
+        );
+    }
+    bump
+}
+
 /// The commands after which every revision of the old incarnation is compacted. The new one begins
-/// at `bumped`, or later with `adds_clock`.
-pub(crate) fn skip_to(bumped: i64, adds_clock: bool) -> [Command; 2] {
-    let revision = bumped.saturating_add(if adds_clock { clock_bump() } else { 0 });
+/// at `revision`.
+pub(crate) fn skip_to(revision: i64) -> [Command; 2] {
     [Command::RaiseRevision(RaiseRevision { revision }), Command::Compact(Compact { revision })]
 }
 
-/// The revision at which this member was restored, while its cluster has yet to add the clock. It
-/// must serve no client until then.
-pub fn unfinished_restore(server: &Server) -> Option<i64> {
+/// This member's restore, while its cluster has yet to add the clock. It must serve no client until
+/// then.
+pub fn unfinished_restore(server: &Server) -> Option<ClockedRestore> {
     let directory = server.engine.directory();
-    let start = start_without_clock(&directory)?;
-    (server.state.store().compact_revision() <= start
-        && !rusd_identity::bootstrap::has_joined(&directory))
-    .then_some(start)
+    ClockedRestore::of(&directory).filter(|restore| {
+        server.state.store().compact_revision() <= restore.start
+            && !rusd_identity::bootstrap::has_joined(&directory)
+    })
 }
 
 /// Adds the clock to the revision of a restored cluster. Its hosts could not agree on a time, so
@@ -45,10 +56,10 @@ pub fn unfinished_restore(server: &Server) -> Option<i64> {
 pub async fn finish_restore(server: &Server) {
     // If the others did it too, the first clients would meet a second compaction.
     let leaders_turn = Instant::now() + server.consensus.timeouts().stall;
-    let Some(start) = unfinished_restore(server) else { return };
+    let Some(restore @ ClockedRestore { start, .. }) = unfinished_restore(server) else { return };
     while server.state.store().compact_revision() <= start {
         if server.consensus.is_leader() || Instant::now() >= leaders_turn {
-            match propose(server, skip_to(start, true)).await {
+            match propose(server, skip_to(restore.first_revision(clock()))).await {
                 Ok(()) => break,
                 Err(error @ (Error::NotCapable | Error::Rejected(_) | Error::Stopped)) => {
                     return tracing::warn!(

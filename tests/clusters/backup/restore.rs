@@ -72,6 +72,16 @@ async fn a_destroyed_cluster_returns_to_the_moment_before_a_deletion() {
 }
 
 #[tokio::test]
+async fn the_other_hosts_add_no_clock_to_a_bump_that_the_first_was_given() {
+    let store = Store::local();
+    let mut cluster = store.cluster(3, &[]).await;
+    store.wait_uploaded(1, put(&cluster, "key", "").await).await;
+    destroy_and_restore(&store, &mut cluster, &["--bump-revision=2000000000"]).await;
+    let second = cluster.client(1).put("new", "").await.expect("a put");
+    assert_eq!(second, 4_000_000_001);
+}
+
+#[tokio::test]
 async fn etcd_starts_from_the_snapshot_of_a_revision() {
     let store = Store::local();
     let cluster = store.cluster(1, &[]).await;

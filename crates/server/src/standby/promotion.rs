@@ -4,7 +4,7 @@
 //! not exist, so its entries are stored and applied like any others.
 
 use super::{lag, missed_switch, stored_log_end, switch};
-use crate::{Error, Server};
+use crate::{Error, Server, incarnation};
 use futures::future::join_all;
 use prost::Message;
 use rusd_api::sites::{Ballot, BeginRequest, DescribeResponse, LeaveRequest, SiteMember};
@@ -256,7 +256,8 @@ pub async fn begin(server: &Server, request: BeginRequest) -> Result<Begun, Stat
     let last = Some(log_end(server).await?);
     append(server, term, last, Vec::new()).await?;
     let revision = server.state.store().revision();
-    let skip = crate::incarnation::skip_to(revision + bump_revision, adds_clock);
+    let clock = if adds_clock { incarnation::clock() } else { 0 };
+    let skip = incarnation::skip_to((revision + bump_revision).saturating_add(clock));
     append(server, term, last, first_entries(server, &own, skip)?).await?;
     tracing::warn!(
         last_revision = revision,
