@@ -21,8 +21,10 @@ use tokio::time::{Instant, timeout_at};
 
 /// How long a peer may take to respond, as in etcd.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(10);
-/// Once a peer accepts this member, the others have this long to contradict it.
+/// Once a voter accepts this member, the others have this long to contradict it.
 const OBJECTION_TIMEOUT: Duration = Duration::from_millis(250);
+/// The same for a standby, which may lag by hours, and whose voters are far away.
+const DISTANT_OBJECTION_TIMEOUT: Duration = Duration::from_secs(3);
 /// Responses add no further peers to ask once there are this many.
 const PEERS_MAX: usize = 64;
 
@@ -56,8 +58,7 @@ pub(crate) async fn join(
     if matches!(config.discovery, Discovery::Registry(_)) {
         return Err(BootstrapError::DiscoveryWhenJoining);
     }
-    let mut responses = ask_peers(config, dialer).await;
-    responses.sort_by_key(|it| (!it.is_from_voter, it.id.is_err()));
+    let responses = ask_peers(config, dialer).await;
     let chosen = accepting(&responses).unwrap_or(0);
     let started = BTreeSet::from_iter(responses.iter().filter_map(|it| it.id_if(true)));
     let Response { remote, id, .. } =
@@ -84,6 +85,7 @@ fn accepting(responses: &[Response]) -> Option<usize> {
     responses.iter().position(|it| it.id_if(false).is_some_and(|id| !has_started(id)))
 }
 
+/// Returns the responses, the most reliable first.
 async fn ask_peers(config: &Config, dialer: &Dialer) -> Vec<Response> {
     let ask = |url: String| async move {
         let remote = remote::first(dialer, std::slice::from_ref(&url), JOIN_TIMEOUT).await?;
@@ -113,8 +115,11 @@ async fn ask_peers(config: &Config, dialer: &Dialer) -> Vec<Response> {
             }
         }
         responses.push(response);
-        if accepting(&responses).is_some() {
-            deadline = deadline.min(Instant::now() + OBJECTION_TIMEOUT);
+        responses.sort_by_key(|it| (!it.is_from_voter, it.id.is_err()));
+        if let Some(best) = accepting(&responses).map(|position| &responses[position]) {
+            let wait =
+                if best.is_from_voter { OBJECTION_TIMEOUT } else { DISTANT_OBJECTION_TIMEOUT };
+            deadline = deadline.min(Instant::now() + wait);
         }
     }
     responses
@@ -192,13 +197,21 @@ async fn decided_version(dialer: &Dialer, urls: &[String]) -> (u64, u64) {
 mod tests {
     use super::*;
 
+    /// The id of a standby in the lists of the mock peers. Its voters are far away.
+    const STANDBY: u64 = 9;
+
     /// A mock peer that lists these members: (id, peer URL, started).
     async fn peer(listener: tokio::net::TcpListener, members: Vec<(u64, String, bool)>) {
         use tokio::io::{AsyncReadExt, AsyncWriteExt};
-        let record = |(id, url, started): &(u64, String, bool)| serde_json::json!({ "id": id, "peerURLs": [url], "clientURLs": if *started { vec!["http://127.0.0.1:1"] } else { vec![] } });
+        let record = |(id, url, started): &(u64, String, bool)| serde_json::json!({ "id": id, "isLearner": *id == STANDBY, "peerURLs": [url], "clientURLs": if *started { vec!["http://127.0.0.1:1"] } else { vec![] } });
         let list =
             serde_json::Value::from(members.iter().map(record).collect::<Vec<_>>()).to_string();
+        let own = format!("http://{}", listener.local_addr().expect("bound"));
+        let is_distant = members.iter().any(|(id, url, _)| *id == STANDBY && *url != own);
         while let Ok((mut stream, _)) = listener.accept().await {
+            if is_distant {
+                tokio::time::sleep(OBJECTION_TIMEOUT * 2).await;
+            }
             let mut request = [0; 1024];
             let read = stream.read(&mut request).await.unwrap_or(0);
             let body = if request[..read].starts_with(b"GET /version") {
@@ -245,6 +258,12 @@ mod tests {
             .await
             .map(|stored| stored.member_id)
             .map_err(|error| error.to_string())
+    }
+
+    #[tokio::test]
+    async fn a_distant_voter_overrules_a_standby_that_lists_a_removed_id() {
+        let lists = [5, 7].map(|id| [(STANDBY, 0, true), (2, 1, true), (id, 2, false)]);
+        assert_eq!(joined([&lists[0], &lists[1]]).await, Ok(7));
     }
 
     #[tokio::test]
