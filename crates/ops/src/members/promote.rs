@@ -52,6 +52,8 @@ pub(super) static PROMOTE: Command = Command {
 
 /// The members accept no more.
 const BUMP_MAX: i64 = 1 << 53;
+/// The limit of release 0.5.0.
+const FORMER_BUMP_MAX: i64 = 1 << 40;
 /// Most endpoints belong to the lost site, so the first look at the cluster is short.
 const FIRST_PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 /// The least time that a standby gets for a login or a description.
@@ -265,6 +267,20 @@ fn check_links(hosts: &[Host<'_>], copies: &Copies<'_>) -> Result<(), RpcError> 
     Ok(())
 }
 
+/// A member of release 0.5.0 would refuse a large bump only after all standbys have left.
+fn check_bump<'a>(
+    mut states: impl Iterator<Item = &'a DescribeResponse>,
+    bump: i64,
+) -> Result<(), RpcError> {
+    if bump > FORMER_BUMP_MAX && states.any(|state| state.log_end.is_none()) {
+        let text = format!(
+            "a standby runs release 0.5.0, which accepts no --bump-revision above {FORMER_BUMP_MAX}"
+        );
+        return Err(RpcError::new(Code::InvalidArgument, text));
+    }
+    Ok(())
+}
+
 fn show(preflight: &Preflight<'_>, hosts: &[Host<'_>], bump: i64) {
     for host in hosts {
         let lag = host.state.lag_millis;
@@ -369,6 +385,7 @@ async fn promote(
             if hosts.iter().any(|host| host.has_begun(&ids)) {
                 return Ok(true);
             }
+            check_bump(hosts.iter().map(|host| &host.state), request.bump)?;
             // None leaves unless all can, because a standby that has left cannot return.
             try_join_all(hosts.iter().map(|host| host.leave(&ids, 0))).await?;
             check_links(&hosts, &Copies::of(preflight.cluster)).map(|()| false)
@@ -513,4 +530,13 @@ pub(super) async fn run(mut call: Invocation) -> Outcome {
             finish(inspector, connection, &Target::of(inspector, cluster), &voters, &awaiting).await
         }
     }
+}
+
+#[test]
+fn a_bump_must_suit_the_oldest_standby() {
+    let former = DescribeResponse::default();
+    let current = DescribeResponse { log_end: Some(Default::default()), ..former.clone() };
+    assert!(check_bump([&current].into_iter(), BUMP_MAX).is_ok());
+    assert!(check_bump([&current, &former].into_iter(), FORMER_BUMP_MAX).is_ok());
+    assert!(check_bump([&current, &former].into_iter(), FORMER_BUMP_MAX + 1).is_err());
 }
