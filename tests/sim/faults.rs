@@ -6,6 +6,7 @@ use crate::world::Feature;
 use crate::{names, proxies};
 use rusd::pb::etcdserverpb::{DefragmentRequest, MoveLeaderRequest};
 use rusd_sim::protocol::{Command, Disk, DiskFault, Host, Link, MILLISECOND};
+use rusd_testkit::client::Client;
 use std::time::Duration;
 
 /// How long an operator waits for a maintenance request before the episode goes on.
@@ -106,6 +107,15 @@ fn targets(cluster: &Cluster) -> Vec<usize> {
 /// Does nothing if the fault has nothing to hit at the moment.
 pub async fn inject(cluster: &Cluster, fault: Fault) {
     let leader = if cluster.chance(0.4) { cluster.leader().await } else { None };
+    let targets = targets(cluster);
+    if !targets.is_empty() {
+        let seat = leader.filter(|it| targets.contains(it));
+        inject_at(cluster, fault, seat.unwrap_or_else(|| cluster.pick(&targets))).await;
+    }
+}
+
+/// Like [`inject`]. A fault that hits one member hits this one.
+pub async fn inject_at(cluster: &Cluster, fault: Fault, seat: usize) {
     let (targets, second) = (targets(cluster), cluster.world.second_site());
     let is_possible = match fault {
         // A new cluster would wait for its names.
@@ -116,10 +126,9 @@ pub async fn inject(cluster: &Cluster, fault: Fault) {
         }
         _ => true,
     };
-    if targets.is_empty() || !is_possible {
+    if !is_possible {
         return;
     }
-    let seat = leader.filter(|it| targets.contains(it)).unwrap_or_else(|| cluster.pick(&targets));
     cluster.pairs.begin_fault(cluster, fault);
     let state = &cluster.seats[seat];
     let cut = |link| Link { is_cut: true, ..link };
@@ -190,6 +199,12 @@ pub async fn inject(cluster: &Cluster, fault: Fault) {
                 client.maintenance.defragment(DefragmentRequest {}).await.map(drop)
             });
             println!("defragmentation: {:?}", done.await);
+            // Only the journal has this write, and the new files must lead to it.
+            if cluster.chance(0.3) {
+                let put = async |client: Client| client.put("other/alive", "yes").await;
+                println!("a write: {:?}", request(seat, MAINTENANCE_TIMEOUT, put).await);
+                crash(cluster, &[seat], cluster.pick(&[Command::Kill, Command::PowerCut])).await;
+            }
         }
         Fault::Dns => names::inject(cluster, if is_outbound { targets } else { vec![seat] }),
         Fault::SiteLink => {

@@ -112,16 +112,29 @@ impl History {
         move |end| shared.gaps.lock().expect("no panic")[place] = start..=end
     }
 
-    /// Compacts all that a member has now, once the watchers have recorded it. The recording must
-    /// know of each compaction.
+    /// Compacts all that a member has now.
     pub async fn compact(&self, seat: usize) {
-        let (shared, revision) = (self.shared().expect("the clients run"), revision_at(seat).await);
+        self.compact_at(seat, revision_at(seat).await).await;
+    }
+
+    /// Compacts once the watchers have recorded the revision, also while the clients are held. The
+    /// recording must know of each compaction.
+    pub async fn compact_at(&self, seat: usize, revision: i64) {
+        let shared = self.shared().expect("the clients run");
         while shared.compactable.load(Ordering::Relaxed) < revision {
             tokio::time::sleep(RETRY_DELAY).await;
         }
         let mut client = kv(&client_url(seat), REQUEST_TIMEOUT);
         let call = Call::Compact { revision, physical: true };
-        println!("compaction: {:?}", shared.execute(usize::MAX, seat, &mut client, call).await);
+        println!("compaction: {:?}", shared.record(usize::MAX, seat, &mut client, call).await);
+    }
+
+    /// Whether a recorded client has asked for a compaction that removes this revision.
+    pub fn may_have_compacted(&self, lost: i64) -> bool {
+        let operations = self.shared().expect("the clients run").history();
+        operations
+            .iter()
+            .any(|it| matches!(it.call, Call::Compact { revision, .. } if revision > lost))
     }
 
     /// Ends the present era, which must be unable to commit for the clients. New clients try the

@@ -10,7 +10,7 @@
 //! security     certificates and users
 //! history      the recorded clients, across all incarnations of the cluster
 //! episodes     a few `faults` at a time. Those of DNS are in `names`.
-//! sleepers, transfers   episodes that steer into a rare situation
+//! edges/       episodes that steer into a rare situation
 //! operations/  what an operator does. A new command begins here.
 //! operator     runs a command, and checks what holds for all commands
 //! actors/      workloads with a property of their own. Some keep a `ledger` of their writes.
@@ -33,6 +33,7 @@ mod checks;
 mod cluster;
 mod commands;
 mod coverage;
+mod edges;
 mod elections;
 mod episodes;
 mod faults;
@@ -50,21 +51,25 @@ mod runner;
 mod scenario;
 mod security;
 mod service;
-mod sleepers;
 mod status;
-mod transfers;
 mod world;
 
 use std::process::ExitCode;
 
 /// The argument with which the runner starts this program inside a simulation.
 const SCENARIO_FLAG: &str = "--scenario";
+/// Without optimization, the nested futures of an operation overflow the stack of a main thread.
+const SCENARIO_STACK_BYTES: usize = 256 << 20;
 
 fn main() -> ExitCode {
     let arguments: Vec<String> = std::env::args().skip(1).collect();
     let has_passed = match arguments.as_slice() {
         [flag, seed, focus, former] if flag == SCENARIO_FLAG => {
-            scenario::run(seed.parse().expect("a seed"), focus, !former.is_empty())
+            let (seed, focus) = (seed.parse().expect("a seed"), focus.clone());
+            let has_former = !former.is_empty();
+            let thread = std::thread::Builder::new().stack_size(SCENARIO_STACK_BYTES);
+            let running = thread.spawn(move || scenario::run(seed, &focus, has_former));
+            running.expect("a thread").join().unwrap_or(false)
         }
         _ => runner::run(&arguments),
     };

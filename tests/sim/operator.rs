@@ -158,8 +158,13 @@ impl<'a> Task<'a> {
         let is_undisturbed =
             self.faults_at_start == Some(faults) && faults == cluster.pairs.fault_count();
         if !outcome.is_success() && is_undisturbed {
-            for (before, after) in before.into_iter().zip(roles(cluster).await) {
-                if let Some((before, after)) = before.zip(after).filter(|it| it.0 != it.1) {
+            // A member that lags, such as a standby, may apply an earlier change meanwhile.
+            let newest = before.iter().flatten().max().map(|(_, roles)| roles);
+            for (before, after) in before.iter().zip(roles(cluster).await) {
+                if let Some(((_, before), (_, after))) = before.as_ref().zip(after)
+                    && Some(before) == newest
+                    && *before != after
+                {
                     let command = &self.words[0];
                     cluster.violation(format!("{command} has refused, but made {before} {after}"));
                 }
@@ -194,13 +199,14 @@ pub async fn describe(seat: usize, linearizable: bool) -> Result<DescribeRespons
     Ok(request(seat, DESCRIBE_TIMEOUT, ask).await?.into_inner())
 }
 
-/// What a command could change on each member, if that responds.
-async fn roles(cluster: &Cluster) -> Vec<Option<String>> {
+/// The applied index of each member that responds, and what a command could change there.
+async fn roles(cluster: &Cluster) -> Vec<Option<(u64, String)>> {
     let of_seat = async |seat: usize| {
         cluster.seats[seat].is_running.get().then_some(())?;
-        let DescribeResponse { members, incarnation, .. } = describe(seat, false).await.ok()?;
+        let DescribeResponse { members, incarnation, applied_index, .. } =
+            describe(seat, false).await.ok()?;
         let roles = Vec::from_iter(members.iter().map(|it| (it.id, it.is_standby)));
-        Some(format!("{} of {incarnation:x} with {roles:x?}", name(seat)))
+        Some((applied_index, format!("incarnation {incarnation:x} with {roles:x?}")))
     };
     if cluster.pairs.has_faults() {
         return Vec::new();

@@ -6,14 +6,14 @@
 //! | `SEED` | that seed, and its timeline is printed |
 //! | `SIM_SEEDS` or `SIM_MINUTES` | a batch on all cores, from `SEED` or a random seed on |
 //! | `SIM_REPLAY=1` | each seed twice, and the traces must be equal |
-//! | `SIM_FOCUS` | only these features, operations and actors, or `none` |
+//! | `SIM_FOCUS` | what `World::focus_on` keeps or makes frequent, or `none` |
 //! | `SIM_FORMER` | this binary of the previous release as some members, in some seeds |
 //! | `SIM_STOP=1` | a batch that ends at its first failure |
 
 use crate::coverage::Coverage;
 use crate::history::HISTORY_FILE;
 use crate::world::FEATURES;
-use crate::{SCENARIO_FLAG, actors, commands, operations};
+use crate::{SCENARIO_FLAG, actors, commands, edges, faults, operations};
 use rusd_sim::protocol::SECOND;
 use rusd_sim::{Setup, Trace};
 use rusd_testkit::env_number;
@@ -200,8 +200,10 @@ fn former() -> Option<PathBuf> {
 fn check_focus() {
     let features = FEATURES.iter().map(|(feature, _)| format!("{feature:?}"));
     let operations = operations::ALL.iter().map(|(operation, _)| format!("{operation:?}"));
+    let edges = edges::ALL.iter().map(|(edge, _)| format!("{edge:?}"));
+    let faults = faults::ALL.iter().map(|fault| format!("{fault:?}"));
     let others = actors::loner_names().chain(["none"]).map(String::from);
-    let known = Vec::from_iter(features.chain(operations).chain(others));
+    let known = Vec::from_iter(features.chain(operations).chain(edges).chain(faults).chain(others));
     for name in variable("SIM_FOCUS").split_terminator(',') {
         assert!(known.iter().any(|it| it == name), "FOCUS has {name}, which is none of {known:?}");
     }

@@ -7,8 +7,7 @@ use crate::cluster::Cluster;
 use crate::episodes::{Demand, episode};
 use crate::world::{Feature, World};
 use crate::{
-    actors, audit, checks, elections, leases, operations, proxies, security, service, sleepers,
-    transfers,
+    actors, audit, checks, edges, elections, leases, operations, proxies, security, service,
 };
 use futures::future::OptionFuture;
 use rand::SeedableRng;
@@ -113,13 +112,9 @@ async fn live(cluster: &Cluster) {
     cluster.memory.first_fault.set(cluster.world.first_fault);
     for step in &cluster.world.steps {
         cluster.history.vary_load(cluster);
-        let can_lose_one = cluster.voters().len() >= 3;
         match step {
             Some(operation) => operations::perform(cluster, *operation).await,
-            None if can_lose_one && cluster.chance(0.05) => {
-                cluster.within(5, "a sleep", sleepers::episode(cluster)).await
-            }
-            None if can_lose_one && cluster.chance(0.02) => transfers::interrupt(cluster).await,
+            None if let Some(edge) = edges::draw(cluster) => edges::episode(cluster, edge).await,
             None if cluster.chance(0.04) => episode(cluster, Demand::Status).await,
             None => episode(cluster, Demand::Progress).await,
         }

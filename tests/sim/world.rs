@@ -1,6 +1,7 @@
 //! What a seed chooses before the run begins. Each seed leaves out about half of the faults,
 //! because an even mixture never reaches the states that need one fault many times.
 
+use crate::edges::{self, Edge};
 use crate::elections::SlowDisks;
 use crate::faults::{self, Fault};
 use crate::operations::{self, Operation};
@@ -94,6 +95,8 @@ pub struct World {
     pub old_formats: &'static [u32],
     pub load: Load,
     pub faults: Vec<Fault>,
+    /// The share of the episodes that each edge gets.
+    pub edges: Vec<(Edge, f64)>,
     /// The steps of the deployment's life: an operation, or only faults.
     pub steps: Vec<Option<Operation>>,
     /// The fault that the first operation meets.
@@ -143,12 +146,20 @@ impl World {
     }
 
     /// Keeps only the features and operations with these names, so that the seeds are quick and
-    /// reach them often. A world may still have users and host names.
+    /// reach them often. A world may still have users and host names. If faults are named, it has
+    /// only those. A named edge gets frequent.
     pub fn focus_on(&mut self, names: &[&str], random: &mut StdRng) {
         let is_named = |name: String| names.contains(&&*name);
         self.features.retain(|feature| matches!(feature, Feature::Users | Feature::Names));
         let features = FEATURES.iter().map(|(feature, _)| *feature);
         self.features.extend(features.filter(|feature| is_named(format!("{feature:?}"))));
+        let faults = faults::ALL.iter().copied().filter(|fault| is_named(format!("{fault:?}")));
+        if faults.clone().next().is_some() {
+            self.faults = faults.collect();
+        }
+        for (edge, share) in &mut self.edges {
+            *share = if is_named(format!("{edge:?}")) { 0.5 } else { *share };
+        }
         let operations = operations::ALL.iter().map(|(operation, _)| *operation);
         let operations = Vec::from_iter(operations.filter(|it| is_named(format!("{it:?}"))));
         for step in self.steps.iter_mut().filter(|step| step.is_some()) {
@@ -222,6 +233,7 @@ impl World {
                 tenants: pick(random, &[0, 1, 1, 4]),
             },
             faults: faults::ALL.iter().copied().filter(|_| random.random_bool(0.5)).collect(),
+            edges: edges::ALL.to_vec(),
             steps: draw_steps(random),
             first_fault: None,
             has_early_faults: random.random_bool(0.15),

@@ -251,6 +251,7 @@ impl Copy<'_> {
             }
             if let Some(revision) = other
                 && is_compacted(seat, OTHER_KEY, revision).await
+                && !cluster.history.may_have_compacted(revision)
             {
                 faults.push("has lost another tenant's history");
             }

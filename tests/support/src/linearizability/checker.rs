@@ -11,7 +11,7 @@
 //! ```
 
 use super::{order, owners};
-use crate::linearizability::history::{Call, Log, Operation, Response, State};
+use crate::linearizability::history::{Call, Log, Op, Operation, Response, State};
 use crate::linearizability::model::{self, Replay};
 
 /// A response or change that no linearizable store could have produced.
@@ -161,7 +161,11 @@ fn check_compactions(operations: &[Operation], violations: &mut Vec<Violation>) 
         let (asked, compacts) = match &operation.call {
             Call::Range { revision, .. } if *revision > 0 => (*revision, false),
             Call::Compact { revision, .. } => (*revision, true),
-            _ => continue,
+            Call::Write { success, .. } => match success.last() {
+                Some(Op::GetPast { revision, .. }) => (*revision, false),
+                _ => continue,
+            },
+            Call::Range { .. } => continue,
         };
         // Reading at the compact revision itself is allowed, but compacting to it again isn't.
         let reaches = |revision: i64| revision > asked || (compacts && revision == asked);
@@ -171,8 +175,12 @@ fn check_compactions(operations: &[Operation], violations: &mut Vec<Violation>) 
             violations.push(Violation(format!("nothing was compacted so far yet: {operation:?}")));
         }
         let fresh = !matches!(operation.call, Call::Range { serializable: true, .. });
-        let answered =
-            matches!(operation.answer, Response::Read { .. } | Response::CompactedTo { .. });
+        let answered = matches!(
+            operation.answer,
+            Response::Read { .. }
+                | Response::CompactedTo { .. }
+                | Response::Wrote { succeeded: true, .. }
+        );
         let earlier = |by: &Operation| {
             matches!(by.answer, Response::CompactedTo { .. }) && by.end < operation.start
         };

@@ -375,6 +375,26 @@ fn compaction_responses_are_checked() {
     );
 }
 
+#[test]
+fn a_transaction_that_reads_a_compacted_revision_must_fail() {
+    let success = vec![put_op("b"), Op::GetPast { key: K.into(), revision: 1 }];
+    let call = Call::Write { plain: false, compares: vec![], success, failure: vec![] };
+    let compact = Call::Compact { revision: 2, physical: false };
+    let history = |answer| {
+        [
+            put(0, 0, 10, "a", wrote(2, None)),
+            operation(1, 11, 20, compact.clone(), Response::CompactedTo { header: 2 }),
+            operation(0, 21, 30, call.clone(), answer),
+        ]
+    };
+    let both = log(&[set(a()), set(b())]);
+    assert_eq!(check(&history(Response::Compacted), &log(&[set(a())])), []);
+    caught(&history(Response::Compacted), &both, "was answered otherwise");
+    let done = vec![OpResult::Put(Some(a())), OpResult::GotPast];
+    let applied = Response::Wrote { revision: 3, succeeded: true, done };
+    caught(&history(applied), &both, "had been compacted before");
+}
+
 fn event(start: u64, end: u64, act: Act, seen: Option<u32>) -> Event {
     let answer = (end != u64::MAX).then(|| (true, vec![seen]));
     Event { start, end, conditions: vec![], success: vec![act], failure: vec![], answer }

@@ -155,6 +155,17 @@ impl Shared {
         call: Call,
     ) -> Response {
         let _call = self.call().await;
+        self.record(client, member, kv, call).await
+    }
+
+    /// Like [`Self::execute`], without a [permit](Self::call).
+    pub async fn record(
+        &self,
+        client: usize,
+        member: usize,
+        kv: &mut impl Store,
+        call: Call,
+    ) -> Response {
         let (start, end, answer) = (self.now(), u64::MAX, Response::Unknown);
         let operation = Operation { client, member: None, start, end, call: call.clone(), answer };
         let place = {

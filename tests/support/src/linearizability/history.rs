@@ -42,6 +42,9 @@ pub enum Op {
     Clear { from: String, to: String },
     /// Reads one key.
     Get { key: String },
+    /// Reads one key at an earlier revision. If that is compacted, the whole transaction fails. It
+    /// is always the last operation of the branch `success`.
+    GetPast { key: String, revision: i64 },
 }
 
 /// A client's request.
@@ -66,6 +69,8 @@ pub enum OpResult {
     Cleared(usize),
     /// The value that was read.
     Got(Option<Version>),
+    /// The earlier revision could be read. Its value is checked only for a [`Call::Range`].
+    GotPast,
 }
 
 /// The server's response.
@@ -77,7 +82,7 @@ pub enum Response {
     Read { header: i64, kvs: Vec<(String, Version)>, count: i64, more: bool },
     /// A compaction was applied.
     CompactedTo { header: i64 },
-    /// The requested revision (of a read or a compaction) is compacted.
+    /// The requested revision is compacted, so the request has no effect.
     Compacted,
     /// The operation was refused before it was tried, so it has no effect; or a read has failed.
     Refused,
@@ -103,7 +108,7 @@ impl Response {
             OpResult::Put(_) => true,
             OpResult::Deleted(keys) => !keys.is_empty(),
             OpResult::Cleared(count) => *count > 0,
-            OpResult::Got(_) => false,
+            OpResult::Got(_) | OpResult::GotPast => false,
         };
         matches!(self, Self::Wrote { done, .. } if done.iter().any(changes))
     }

@@ -172,7 +172,11 @@ pub fn check(parent: &Era, child: &Log, descent: &Descent) -> Vec<Violation> {
         };
         let is_kept =
             |(key, value): (&String, &String)| match *is_bumped || revision <= child.start {
-                true => child.base.get(key).is_none_or(|version| version.mod_revision >= revision),
+                true => match child.base.get(key) {
+                    Some(version) => version.mod_revision >= revision,
+                    // Within the parent's log, the whole states have been compared.
+                    None => revision <= parent.log.end || may_be_deleted_late(parent, key),
+                },
                 false => child.at(revision).iter().any(|change| {
                     change.now.as_ref().is_some_and(|version| version.value == *value)
                 }),
@@ -213,30 +217,36 @@ fn has_state(log: &Log, revisions: &RangeInclusive<i64>, state: &State) -> bool 
 fn check_beyond_log(parent: &Era, base: &State) -> Vec<String> {
     let end = parent.log.end;
     let known = Replay::new(&parent.log).at(end).clone();
-    let late = || {
-        let is_late = |it: &&Operation| {
-            it.answer == Response::Unknown || it.answer.header().is_some_and(|header| header > end)
-        };
-        parent.operations.iter().filter(is_late)
-    };
-    let is_explained = |key: &String| {
-        match (base.get(key), known.get(key)) {
+    let is_explained = |key: &String| match (base.get(key), known.get(key)) {
         (now, before) if now == before => true,
         (Some(now), _) if now.mod_revision <= end => false,
         // Other clients have written the other keys.
         _ if !key.starts_with(PREFIX) => true,
-        (Some(now), _) => late().any(|operation| {
+        (Some(now), _) => late(parent).any(|operation| {
             operation.answer.header().is_none_or(|revision| revision == now.mod_revision)
                 && puts(operation).any(|put| put == (key, &now.value))
         }),
-        (None, _) => late().flat_map(ops).any(|op| {
-            matches!(op, Op::Delete { from, to } if to.as_ref().map_or(from == key, |to| (from..to).contains(&key)))
-        }),
-    }
+        (None, _) => may_be_deleted_late(parent, key),
     };
     let odd = base.keys().chain(known.keys()).filter(|key| !is_explained(key));
     odd.map(|key| format!("{key} is {:?}, and was {:?} at {end}", base.get(key), known.get(key)))
         .collect()
+}
+
+/// The operations that may have taken effect after the last revision of the era's log.
+fn late(era: &Era) -> impl Iterator<Item = &Operation> {
+    era.operations.iter().filter(|operation| {
+        let answer = &operation.answer;
+        *answer == Response::Unknown || answer.header().is_some_and(|header| header > era.log.end)
+    })
+}
+
+fn may_be_deleted_late(era: &Era, key: &String) -> bool {
+    late(era).flat_map(ops).any(|op| match op {
+        Op::Delete { from, to: None } => from == key,
+        Op::Delete { from, to: Some(to) } | Op::Clear { from, to } => (from..to).contains(&key),
+        Op::Put { .. } | Op::Get { .. } | Op::GetPast { .. } => false,
+    })
 }
 
 /// What a write has done, or may have.

@@ -100,6 +100,7 @@ pub fn run(
                 OpResult::Cleared(gone.len())
             }
             Op::Get { key } => OpResult::Got(state.get(key).cloned()),
+            Op::GetPast { .. } => OpResult::GotPast,
         });
     }
     Outcome { succeeded, done, changes }

@@ -113,7 +113,7 @@ async fn plain(member: &mut impl Store, op: &Op) -> Result<Response, Status> {
             let response = member.delete_range(clear_request(from, to)).await?;
             (header(response.header), deleted(op, response))
         }
-        Op::Get { .. } => panic!("a plain get is a range"),
+        Op::Get { .. } | Op::GetPast { .. } => panic!("a plain get is a range"),
     };
     Ok(Response::Wrote { revision, succeeded: true, done: vec![done] })
 }
@@ -208,6 +208,11 @@ fn operation(op: &Op) -> RequestOp {
                 key: key.clone().into(),
                 ..Default::default()
             }),
+            Op::GetPast { key, revision } => request_op::Request::RequestRange(RangeRequest {
+                key: key.clone().into(),
+                revision: *revision,
+                ..Default::default()
+            }),
         }),
     }
 }
@@ -243,6 +248,9 @@ fn outcome(op: &Op, response: Option<response_op::Response>) -> OpResult {
     match response {
         Some(response_op::Response::ResponsePut(put)) => OpResult::Put(put.prev_kv.map(version)),
         Some(response_op::Response::ResponseDeleteRange(delete)) => deleted(op, delete),
+        Some(response_op::Response::ResponseRange(_)) if matches!(op, Op::GetPast { .. }) => {
+            OpResult::GotPast
+        }
         Some(response_op::Response::ResponseRange(range)) => {
             OpResult::Got(range.kvs.into_iter().next().map(version))
         }

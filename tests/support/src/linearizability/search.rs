@@ -275,7 +275,8 @@ fn event(operation: &Operation, group: usize, values: &mut Values) -> Option<Eve
                 .map(|compare| condition(compare, group, values))
                 .collect::<Option<Vec<_>>>()?;
             let acts = |ops: &[Op], values: &mut Values| {
-                ops.iter().map(|op| act(op, group, values)).collect::<Option<Vec<_>>>()
+                let current = ops.iter().filter(|op| !matches!(op, Op::GetPast { .. }));
+                current.map(|op| act(op, group, values)).collect::<Option<Vec<_>>>()
             };
             let (success, failure) = (acts(success, values)?, acts(failure, values)?);
             let answer = match &operation.answer {
@@ -308,6 +309,7 @@ fn first_key<'a>(compares: &'a [Compare], success: &'a [Op], failure: &'a [Op]) 
         changed().map(|op| match op {
             Op::Put { key, .. }
             | Op::Get { key }
+            | Op::GetPast { key, .. }
             | Op::Delete { from: key, .. }
             | Op::Clear { from: key, .. } => key.as_str(),
         })
@@ -336,8 +338,8 @@ fn act(op: &Op, group: usize, values: &mut Values) -> Option<Act> {
             let (first, end) = slots(from, to.as_deref(), group);
             Act::Delete(first, end)
         }
-        // Only the bulk workload uses this, and the search doesn't check it.
-        Op::Clear { .. } => return None,
+        // The search checks neither the bulk workload nor earlier revisions.
+        Op::Clear { .. } | Op::GetPast { .. } => return None,
     })
 }
 
@@ -354,6 +356,6 @@ fn seen(done: &OpResult, act: &Act, group: usize, values: &mut Values) -> Vec<Op
                     .map(|(_, version)| values.number(&version.value))
             })
             .collect(),
-        (OpResult::Deleted(_) | OpResult::Cleared(_), _) => vec![],
+        (OpResult::Deleted(_) | OpResult::Cleared(_) | OpResult::GotPast, _) => vec![],
     }
 }

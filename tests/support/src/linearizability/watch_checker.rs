@@ -120,8 +120,14 @@ pub fn check(
     facts: &RunFacts<'_>,
 ) -> Vec<Violation> {
     let expected = facts.expected(range);
-    let mut cursor =
-        Cursor { expected: &expected, next: 0, begun: false, prev_kv, compacted: facts.compacted };
+    let mut cursor = Cursor {
+        expected: &expected,
+        start: 0,
+        next: 0,
+        begun: false,
+        prev_kv,
+        compacted: facts.compacted,
+    };
     for (time, moment) in moments {
         if let Err(what) = cursor.take(moment) {
             return vec![Violation(format!(
@@ -148,6 +154,8 @@ pub fn check(
 /// The position of a watcher. It has received everything before `next`.
 struct Cursor<'a> {
     expected: &'a [WatchEvent],
+    /// The revision from which it has last asked for events.
+    start: i64,
     next: usize,
     begun: bool,
     prev_kv: bool,
@@ -168,13 +176,17 @@ impl Cursor<'_> {
                 if self.begun && resumed > self.next {
                     return Err(format!("{:?} was never delivered", self.expected[self.next]));
                 }
-                (self.next, self.begun) = (resumed, true);
+                (self.start, self.next, self.begun) = (*start, resumed, true);
             }
             WatchRecord::Created { header } if !self.begun => {
                 (self.next, self.begun) = (self.first_from(header + 1), true)
             }
             WatchRecord::Events { header, events, fragment } => {
                 self.events(*header, events, *fragment)?
+            }
+            // A client would resume after it, and get events again.
+            WatchRecord::Progress { header } if *header < self.start - 1 => {
+                return Err(format!("progress before its start at {}", self.start));
             }
             WatchRecord::Progress { header } => {
                 if let Some(missed) =

@@ -146,6 +146,11 @@ fn progress_that_overtakes_is_caught() {
 }
 
 #[test]
+fn progress_before_the_start_is_caught() {
+    caught(&[asked(4), WatchRecord::Progress { header: 2 }], "before its start");
+}
+
+#[test]
 fn wrong_contents_are_caught() {
     let wrong = WatchEvent { previous: None, ..heard(4, 0) };
     caught(&[asked(4), events(4, &[wrong])], "was due");

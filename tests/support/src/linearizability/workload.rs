@@ -83,13 +83,13 @@ impl Chooser {
             0..250 => plain(self.put(one)),
             250..310 => plain(Op::Delete { from: one, to: None }),
             310..340 => plain(Op::Delete { from: key(group, slot), to: Some(key(group, SLOTS)) }),
-            340..540 => self.txn(group, one),
+            340..540 => self.txn(group, one, newest),
             540..600 => self.get(&one),
             600..700 => self.range(group, 0, false),
             700..840 => self.whole(0, false),
             840..940 => self.range(group, 0, true),
             940..996 => {
-                let revision = self.random.random_range((newest - 50).max(1)..=newest);
+                let revision = self.past(newest);
                 let serializable = self.below(3) == 0;
                 self.range(group, revision, serializable)
             }
@@ -101,6 +101,11 @@ impl Chooser {
         }
     }
 
+    /// A recent revision, which is sometimes compacted.
+    fn past(&mut self, newest: i64) -> i64 {
+        self.random.random_range((newest - 50).max(1)..=newest)
+    }
+
     /// Updates a key at the revision that the client knows. Only a fresh one is likely to match.
     fn swap(&mut self, key: String) -> Option<Call> {
         let Version { mod_revision: revision, value, .. } = self.known.get(&key).cloned()?;
@@ -109,7 +114,7 @@ impl Chooser {
         Some(Call::Write { plain: false, compares, success, failure: Vec::new() })
     }
 
-    fn txn(&mut self, group: usize, one: String) -> Call {
+    fn txn(&mut self, group: usize, one: String, newest: i64) -> Call {
         let mut compares = vec![self.compare(&one)];
         let mut success = vec![self.put(one.clone())];
         let mut failure = Vec::new();
@@ -120,6 +125,7 @@ impl Chooser {
                 1 => success.push(Op::Delete { from: other.clone(), to: None }),
                 2 => success.insert(0, Op::Get { key: other.clone() }),
                 3 => compares.push(self.compare(&other)),
+                4 => success.push(Op::GetPast { key: other.clone(), revision: self.past(newest) }),
                 _ => {}
             }
         }

@@ -16,7 +16,6 @@ use tokio::time::sleep;
 
 /// The cluster must have three voters.
 pub async fn episode(cluster: &Cluster) {
-    checks::recovery(cluster).await;
     let key = format!("other/sleeper/{}", cluster.between(0..u64::MAX));
     let members = cluster.voters();
     let Some(leader) = cluster.leader().await else { return };

@@ -3,7 +3,7 @@
 
 use crate::checks;
 use crate::cluster::{Cluster, name};
-use crate::faults::{self, break_links};
+use crate::faults::{self, Fault, break_links};
 use crate::requests::{REQUEST_TIMEOUT, request};
 use rand::distr::{Alphanumeric, SampleString};
 use rusd_sim::protocol::{Command, Link};
@@ -17,11 +17,16 @@ const BYTES_PER_SEC: u64 = 300_000;
 
 /// Lets a member fall behind, and disturbs it while it catches up over a narrow link.
 pub async fn interrupt(cluster: &Cluster) {
-    checks::recovery(cluster).await;
     let (mut others, seat) = (cluster.voters(), cluster.pick(&cluster.members()));
     others.retain(|other| *other != seat);
     println!("FAULT InterruptedTransfer at {}", name(seat));
-    cluster.stop(seat, Command::Kill);
+    // Only a member that has kept running serves requests during the transfer.
+    if cluster.chance(0.5) {
+        cluster.stop(seat, Command::Kill);
+    } else {
+        faults::inject_at(cluster, Fault::Isolate, seat).await;
+        tokio::time::sleep(cluster.world.detection_time()).await;
+    }
     checks::progress(cluster).await;
     let written = request(cluster.pick(&others), REQUEST_TIMEOUT, async |client| {
         let puts = (0..VALUES).map(async |number| {
@@ -32,16 +37,19 @@ pub async fn interrupt(cluster: &Cluster) {
     });
     println!("bulk: {:?}", written.await);
     cluster.pause(4).await;
+    faults::heal(cluster);
     break_links(cluster, |_, to| to == seat, |link| Link { bytes_per_sec: BYTES_PER_SEC, ..link });
-    cluster.restart(seat);
     for _ in 0..2 {
         tokio::time::sleep(Duration::from_millis(cluster.between(1000..3000))).await;
-        if cluster.chance(0.5) {
-            println!("FAULT ResetConnections at {}", name(seat));
-            cluster.reset_connections(seat);
-        } else {
-            faults::inject(cluster, cluster.pick(&cluster.world.faults)).await;
+        match cluster.between(0..3) {
+            0 => faults::inject_at(cluster, Fault::ResetConnections, seat).await,
+            1 => faults::inject_at(cluster, Fault::Defragment, seat).await,
+            _ => faults::inject(cluster, cluster.pick(&cluster.world.faults)).await,
         }
     }
     faults::heal(cluster);
+    // A start shows whether the installed files are complete.
+    checks::recovery(cluster).await;
+    cluster.stop(seat, Command::Kill);
+    cluster.restart(seat);
 }
