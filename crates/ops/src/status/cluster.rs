@@ -52,7 +52,7 @@ pub async fn inspect_cluster(inspector: &Inspector) -> Outcome<Cluster> {
     loop {
         match probe(inspector, &listing, true).await {
             (_, Some(better)) if lists < LISTS_MAX && !are_same(&better, &listing) => {
-                listing = better
+                listing = Listing { incarnation: listing.incarnation, ..better }
             }
             (cluster, _) => return Ok(cluster),
         }
@@ -85,7 +85,8 @@ async fn probe(
     let Listing { cluster_id, members, .. } = listing;
     let mut cluster = Cluster { id: *cluster_id, is_listed, ..Cluster::default() };
     let (mut seen, mut others) = look(inspector, listing, &mut cluster.notes).await;
-    let home = views::home(seen.iter().chain(&others), *cluster_id);
+    // The endpoint may have exited since it gave its list, as a removed member does.
+    let home = views::home(seen.iter().chain(&others), *cluster_id).or(listing.incarnation);
     let is_outside = |seen: &Seen| {
         seen.described.as_ref().zip(home).is_some_and(|(own, home)| {
             Some(own.cluster_id) == *cluster_id && ![0, home].contains(&own.incarnation)

@@ -14,6 +14,8 @@ pub struct Listing {
     pub members: Vec<Member>,
     /// The IDs of the standbys.
     pub standbys: Vec<u64>,
+    /// The incarnation of the member that has given the list, if that has said so.
+    pub incarnation: Option<u64>,
 }
 
 impl Listing {
@@ -25,7 +27,7 @@ impl Listing {
     ) -> Result<Self, RpcError> {
         let response = client.members(linearizable, deadline).await?;
         let cluster_id = response.header.map(|header| header.cluster_id);
-        let mut listing = Self { cluster_id, members: response.members, standbys: Vec::new() };
+        let mut listing = Self { cluster_id, members: response.members, ..Self::default() };
         let may_be_standby = |member: &Member| member.is_learner && member.client_ur_ls.is_empty();
         if !listing.members.iter().any(may_be_standby) {
             return Ok(listing);
@@ -40,6 +42,7 @@ impl Listing {
                 // etcd, older releases and a namespace's proxy refuse the call.
                 response => response.unwrap_or_default(),
             };
+        listing.incarnation = settled_incarnation(&sites);
         for standby in sites.members.into_iter().filter(|member| member.is_standby) {
             if let Some(member) = listing.members.iter_mut().find(|it| it.id == standby.id) {
                 // A standby that has started since the list was read has published both.
@@ -68,6 +71,7 @@ impl Listing {
             cluster_id: Some(own.cluster_id),
             members: own.members.iter().map(member).collect(),
             standbys: own.members.iter().filter(|it| it.is_standby).map(|it| it.id).collect(),
+            incarnation: settled_incarnation(own),
         })
     }
 
@@ -77,6 +81,11 @@ impl Listing {
     }
 }
 
+/// A standby that waits for its promotion has the list of a former incarnation.
+fn settled_incarnation(own: &DescribeResponse) -> Option<u64> {
+    Some(own.incarnation).filter(|incarnation| *incarnation != 0 && !own.is_waiting)
+}
+
 /// The client URLs that lead to this member alone, or all of them if it has no such URL. For
 /// example, a chart lets every member also advertise one Service, where any of them may respond.
 pub fn own_urls(member: &Member, members: &[Member]) -> Vec<String> {
@@ -84,4 +93,13 @@ pub fn own_urls(member: &Member, members: &[Member]) -> Vec<String> {
     let mut urls = member.client_ur_ls.clone();
     urls.retain(|url| others().all(|other| !other.client_ur_ls.contains(url)));
     if urls.is_empty() { member.client_ur_ls.clone() } else { urls }
+}
+
+#[test]
+fn a_list_keeps_the_incarnation_of_its_source() {
+    let members = vec![SiteMember { is_voter: true, ..SiteMember::default() }];
+    let own = DescribeResponse { incarnation: 7, members, ..DescribeResponse::default() };
+    let incarnation = |own| Listing::described(&own, &[]).expect("it has a voter").incarnation;
+    assert_eq!(incarnation(own.clone()), Some(7));
+    assert_eq!(incarnation(DescribeResponse { is_waiting: true, ..own }), None);
 }
