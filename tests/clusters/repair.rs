@@ -434,9 +434,11 @@ async fn filled_with_a_standby() -> Cluster {
 async fn a_damaged_sole_voter_fails_no_write_that_a_standby_may_have_served() {
     let mut cluster = filled_with_a_standby().await;
     let mut client = cluster.client(0);
-    flip(&cluster, 0, 2, 3).await;
+    // Nothing else may read the damaged frame first, so the join must be over.
+    wait_equal(&cluster, &[0, 1]).await;
     // The write arrives in the socket of the stopped process.
     cluster.stop(1);
+    flip(&cluster, 0, 2, 3).await;
     let keep = pb::PutRequest { key: key(2).into(), ignore_value: true, ..Default::default() };
     client.kv.put(keep).await.expect_err("it needs the value");
     let waits = || cluster.log(0).contains("waiting for a standby").then_some(());

@@ -80,6 +80,8 @@ async fn drive(cluster: &Cluster, seed: u64) {
     if let Some(backup) = &cluster.backup {
         backup.dismiss_witnesses(cluster).await;
     }
+    // These writes come after any grant that an actor has abandoned.
+    checks::recovery(cluster).await;
     cluster.within(3, "the end of the leases", leases::revoke_long(cluster, |_| true)).await;
     let eras = cluster.history.verify(cluster).await;
     actors::check_scheduled_backups(cluster, &eras);

@@ -33,7 +33,11 @@ pub const LONER: Loner = Loner {
 
 async fn run(cluster: &Cluster) {
     let members = cluster.voters();
-    if members.len() > 3 {
+    // Over a narrow link, a standby would rightly need minutes for these values.
+    let is_narrow = |standby: &usize| {
+        members.iter().any(|voter| cluster.world.links[*voter][*standby].bytes_per_sec > 0)
+    };
+    if members.len() > 3 || cluster.standbys().iter().any(is_narrow) {
         return;
     }
     cluster.has_default_sizes.set(true);
