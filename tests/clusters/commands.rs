@@ -47,7 +47,7 @@ async fn hosts_that_started_alone_are_reported_as_separate_clusters() {
         cluster.wait_ready(member).await;
     }
     let urls = cluster.endpoints();
-    for (other, evidence) in [(1, "is in cluster"), (2, "is another server")] {
+    for (other, evidence) in [(1, "is in cluster"), (2, "serves another incarnation")] {
         fails_with(evidence, || {
             let mut status = Command::new(rusd());
             status.args(["status", "-wjson", &format!("--endpoints={},{}", urls[0], urls[other])]);
