@@ -223,6 +223,25 @@ async fn serve(cluster: &mut Cluster) -> ResponseHeader {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_late_host_does_not_compact_a_cluster_that_serves_without_the_clock() {
+    let mut cluster = Cluster::running(3, &STEADY).await;
+    let backup = disaster(&mut cluster).await;
+    for member in 0..3 {
+        assert_eq!(restore_with(&cluster, member, &[], &backup, &[]).code, Some(0));
+    }
+    for member in [0, 1] {
+        cluster.members[member].flags.push("--rusd-storage-format=2".into());
+        cluster.start(member);
+    }
+    cluster.wait_ready(0).await;
+    let before = retry("a put", || async { cluster.client(0).put("k", "").await }).await;
+    cluster.start(2);
+    cluster.wait_ready(2).await;
+    let after = retry("a put", || async { cluster.client(2).put("k", "").await }).await;
+    assert!(after < before + 1000, "{before}, then {after}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_second_restore_reuses_neither_revisions_nor_terms() {
     let mut cluster = Cluster::running(1, &[]).await;
     let backup = save(&cluster, "backup.db");

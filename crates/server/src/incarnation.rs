@@ -18,7 +18,7 @@ use crate::{Error, Server};
 use rusd_backup::high_water::{ClockedRestore, clock_bump};
 use rusd_storage::Rejection;
 use rusd_storage::command::proposal::Command;
-use rusd_storage::command::{Compact, RaiseRevision};
+use rusd_storage::command::{Compact, RAISES_SINCE, RaiseRevision};
 use std::time::{Duration, Instant};
 
 const RETRY_DELAY: Duration = Duration::from_millis(10);
@@ -79,6 +79,10 @@ pub async fn finish_restore(server: &Server) {
 }
 
 async fn propose(server: &Server, commands: [Command; 2]) -> Result<(), Error> {
+    // A member that keeps an older storage format cannot add the clock, and may be serving by now.
+    if !server.state.all_members(|it| !(1..RAISES_SINCE).contains(&it.protocol_version)) {
+        return Err(Error::NotCapable);
+    }
     for command in commands {
         match server.propose.submit_idempotent(command, &Principal::member_for_keys()).await {
             // Another member has gone further.
