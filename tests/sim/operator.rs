@@ -10,13 +10,15 @@ use crate::security;
 use crate::world::Feature;
 use rusd::pb::sites::sites_client::SitesClient;
 use rusd::pb::sites::{DescribeRequest, DescribeResponse};
-use rusd_sim::protocol::{Command, Host, Machine};
+use rusd_sim::protocol::{Command, Host, MILLISECOND, Machine, Nanos};
 use std::ops::Range;
 use std::time::Duration;
 
 /// The hosts of the commands that need no member's files.
 pub const TOOL_HOSTS: Range<Host> = 100..104;
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// Beyond this, a command with a password needs more than its default timeout.
+const DISTANT_LATENCY: Nanos = 250 * MILLISECOND;
 const DESCRIBE_TIMEOUT: Duration = Duration::from_secs(3);
 /// A command may wait this long for a member, beyond what the cluster needs.
 const PATIENCE: Duration = Duration::from_secs(60);
@@ -118,6 +120,10 @@ impl<'a> Task<'a> {
         let mut words = [words(line), security::command_flags()].concat();
         if cluster.world.has(Feature::Users) && cluster.chance(0.5) {
             words.push(format!("--user=root:{}", security::ROOT_PASSWORD));
+            // A login takes several round trips between the members.
+            if cluster.world.links.iter().flatten().any(|link| link.latency > DISTANT_LATENCY) {
+                words.push("--command-timeout=15s".into());
+            }
         }
         let (endpoints, interruptions) = (endpoints.to_vec(), cluster.pick(&[0, 0, 1, 3]));
         let faults_at_start = (!cluster.pairs.has_faults()).then(|| cluster.pairs.fault_count());
