@@ -75,8 +75,9 @@ async fn two_promotions_from_one_point_issue_different_revisions() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn a_voter_that_slept_through_a_switch_is_promoted_with_its_site() {
+/// m2 is down while `missed_writes` are made and m0 becomes the only voter. Then m0 is lost, and m2
+/// returns.
+async fn after_a_missed_switch(missed_writes: usize) -> Sites {
     let mut sites = Sites::start(2, &[]).await;
     for member in [1, 2] {
         sites.set_role(member, false).await;
@@ -84,12 +85,21 @@ async fn a_voter_that_slept_through_a_switch_is_promoted_with_its_site() {
     sites.replicate("three voters", [1, 2]).await;
     sites.cluster.make_leader(0).await;
     sites.cluster.terminate(2).await;
+    for _ in 0..missed_writes {
+        sites.put(0, "k", "missed").await;
+    }
     for member in [2, 1] {
         sites.set_role(member, true).await;
     }
     sites.replicate("one voter", [1]).await;
     sites.cluster.kill(0);
     sites.cluster.start(2);
+    sites
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_voter_that_slept_through_a_switch_is_promoted_with_its_site() {
+    let sites = after_a_missed_switch(0).await;
     let status = retry("its status", || async { sites.cluster.client(2).status().await }).await;
     assert!(status.is_learner);
     assert!(sites.run(&[1, 2], "promote --yes").contains("m2 is a voter"));
@@ -100,22 +110,7 @@ async fn a_voter_that_slept_through_a_switch_is_promoted_with_its_site() {
 /// The peer that has told it of the switch is lost too, and had a much longer log.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_promoted_voter_forgets_that_it_was_listed_as_a_standby() {
-    let mut sites = Sites::start(2, &[]).await;
-    for member in [1, 2] {
-        sites.set_role(member, false).await;
-    }
-    sites.replicate("three voters", [1, 2]).await;
-    sites.cluster.make_leader(0).await;
-    sites.cluster.terminate(2).await;
-    for _ in 0..50 {
-        sites.put(0, "k", "lost").await;
-    }
-    for member in [2, 1] {
-        sites.set_role(member, true).await;
-    }
-    sites.replicate("one voter", [1]).await;
-    sites.cluster.kill(0);
-    sites.cluster.start(2);
+    let mut sites = after_a_missed_switch(50).await;
     let status = || async { sites.cluster.client(2).status().await.ok() };
     eventually("its role", || async { status().await.filter(|it| it.is_learner) }).await;
     sites.cluster.kill(1);
