@@ -21,7 +21,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 const DISTANT_LATENCY: Nanos = 250 * MILLISECOND;
 const DESCRIBE_TIMEOUT: Duration = Duration::from_secs(3);
 /// A command may wait this long for a member, beyond what the cluster needs.
-const PATIENCE: Duration = Duration::from_secs(60);
+const MEMBER_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// How a command has ended.
 pub struct Outcome {
@@ -82,7 +82,7 @@ pub async fn run_for_ever(cluster: &Cluster, seat: Option<usize>, words: Vec<Str
 
 /// The same for a command that must end by itself.
 pub async fn run_quietly(cluster: &Cluster, seat: Option<usize>, words: Vec<String>) -> Outcome {
-    let (command, timeout) = (words[0].clone(), cluster.world.progress_timeout() + PATIENCE);
+    let (command, timeout) = (words[0].clone(), cluster.world.progress_timeout() + MEMBER_TIMEOUT);
     match tokio::time::timeout(timeout, run_for_ever(cluster, seat, words)).await {
         Ok(outcome) if outcome.code.is_some() => outcome,
         Ok(outcome) => cluster.fail(format!("{command} has crashed: {}", outcome.output)).await,

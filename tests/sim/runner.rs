@@ -22,7 +22,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
-/// The seeds of `cargo test`. Their worlds are small.
+/// The seeds of `cargo test`. They are few, because an unoptimized run is slow.
 const FIXED_SEEDS: [u64; 4] = [13, 1003, 1010, 1015];
 
 /// Phrases that fail a run, the most important first.
