@@ -1,7 +1,7 @@
 //! The gRPC peer service. Each handler admits the caller, decodes the request, passes it to
 //! openraft or to the member, and encodes the response.
 
-use crate::append_window::AppendWindow;
+use crate::append_window::{self, AppendWindow};
 use crate::channel::{PeerLinks, TrafficClass};
 use crate::inbound_traffic::InboundMeter;
 use crate::local_member::LocalMember;
@@ -412,6 +412,7 @@ impl RaftInternal for Service {
         let mut admission = StreamAdmission::new(&self.0, caller);
         let ends = AppendStreamGuard::new(self.0.links.clone(), &metrics);
         let (messages, failure) = until_failure(request.into_inner().map(check_entries));
+        let messages = append_window::merge(messages);
         let (mut window, messages) = AppendWindow::limit(messages, self.0.engine.memory_bytes());
         let input =
             messages.take_while(move |_| future::ready(admission.is_admitted())).scan(ends, {
