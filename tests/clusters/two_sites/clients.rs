@@ -178,6 +178,32 @@ async fn a_watch_from_before_a_switch_still_requires_a_leader() {
     assert_eq!(end.message(), "etcdserver: no leader");
 }
 
+/// The Go client may need minutes to dial the returned member again.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_former_voter_forwards_the_writes_of_a_client_that_has_missed_the_new_one() {
+    let mut sites = Sites::start(1, &[]).await;
+    let url = sites.cluster.members[0].client_url();
+    let endpoint = tonic::transport::Endpoint::from_shared(url).expect("a URL");
+    let endpoint = endpoint.user_agent("grpc-go/1").expect("a header");
+    let losses = |sites: &Sites| sites.cluster.log(0).matches("peer became inactive").count();
+    let before = losses(&sites);
+    sites.cluster.kill(1);
+    eventually("the loss", || async { (losses(&sites) > before).then_some(()) }).await;
+    let early = Client::over(endpoint.connect_lazy());
+    retry("a put", || early.put("k", "before")).await;
+    sites.cluster.start(1);
+    sites.replicate("returned", [1]).await;
+    sites.set_role(1, false).await;
+    sites.set_role(0, true).await;
+    eventually("a refusal", || async {
+        let refusal = Client::over(endpoint.connect_lazy()).put("k", "late").await.err();
+        refusal.filter(|it| it.message().ends_with("not supported for learner"))
+    })
+    .await;
+    early.put("k", "forwarded").await.expect("the former voter stands in");
+    assert_eq!(sites.client(1).get("k").await.expect("a read"), Some(b"forwarded".to_vec()));
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn the_voters_accept_a_login_at_a_standby_that_is_cut_off() {
     let sites = Sites::start(1, &["--bcrypt-cost=4"]).await;

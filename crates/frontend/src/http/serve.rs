@@ -113,8 +113,8 @@ pub fn serve(
         let detours = Detours::new(middleware, closing.clone());
         let small_calls = conn.small_calls.clone();
         hyper::service::service_fn(move |request: Request<Incoming>| {
-            let request = request.map(RequestBody::Connection);
-            detours.meet(request.uri(), request.headers());
+            let mut request = request.map(RequestBody::Connection);
+            detours.meet(&mut request);
             let (detours, uri) = (detours.clone(), request.uri().clone());
             let middleware = detours.middleware();
             if middleware.turns_away(&request) {

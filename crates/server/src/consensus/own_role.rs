@@ -30,6 +30,8 @@ pub struct OwnRole {
     role: AtomicU8,
     changed: watch::Sender<()>,
     demoted_at: Mutex<Option<Instant>>,
+    /// Set by `standby/stand_in.rs`.
+    stands_in_until: Mutex<Option<Instant>>,
     /// Set by `standby/lag.rs`.
     pub is_behind: watch::Sender<bool>,
 }
@@ -85,6 +87,16 @@ impl OwnRole {
 
     pub fn demoted_at(&self) -> Option<Instant> {
         *self.demoted_at.lock()
+    }
+
+    pub fn stand_in_until(&self, end: Instant) {
+        *self.stands_in_until.lock() = Some(end);
+    }
+
+    /// Whether this standby forwards writes for now.
+    pub fn stands_in(&self) -> bool {
+        !*self.is_behind.borrow()
+            && self.stands_in_until.lock().is_some_and(|end| Instant::now() < end)
     }
 
     /// Waits until this member is a standby, or until it is none.

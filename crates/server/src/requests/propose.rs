@@ -277,7 +277,9 @@ impl ProposerInner {
     ) -> Result<(Waiter, Box<Proposal>, usize), Error> {
         let may_propose = match self.consensus.role() {
             MemberRole::Voter | MemberRole::PendingVoter | MemberRole::Learner => true,
-            MemberRole::Standby => suits_standby(&command, principal),
+            MemberRole::Standby => {
+                suits_standby(&command, principal) || self.consensus.role.stands_in()
+            }
             MemberRole::Canary => false,
         };
         if !may_propose {

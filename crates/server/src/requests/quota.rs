@@ -238,7 +238,7 @@ fn of_txn(txn: &Txn) -> u64 {
 /// There is no space; the alarm is then raised.
 pub async fn admit(server: &Server, cost: u64) -> Result<(), Error> {
     // A standby refuses the write with an error on which clients try another member.
-    if cost == 0 || server.consensus.is_standby() {
+    if cost == 0 || (server.consensus.is_standby() && !server.consensus.role.stands_in()) {
         return Ok(());
     }
     let quota = &server.quota;

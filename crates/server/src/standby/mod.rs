@@ -5,11 +5,13 @@
 //! | `lag.rs` | measures how old its data is |
 //! | `missed_switch.rs` | learns of its role from its peers |
 //! | `promotion.rs` | makes it part of a new cluster, when the voters are lost |
+//! | `stand_in.rs` | forwards the writes of clients that have not found the new voters yet |
 //! | `switch.rs` | remembers the last switch of the sites |
 
 pub mod lag;
 mod missed_switch;
 pub mod promotion;
+pub mod stand_in;
 pub mod switch;
 
 use crate::Server;

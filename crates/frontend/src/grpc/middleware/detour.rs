@@ -19,9 +19,10 @@ use super::{Middleware, ResponseBody, ResponseFuture};
 use crate::grpc::find_header;
 use crate::metrics::{CallKind, only_reads};
 use futures::future::{BoxFuture, Either};
-use http::{HeaderMap, HeaderValue, Response, Uri, header};
+use http::{HeaderMap, HeaderValue, Request, Response, Uri, header};
 use rusd_client::ROLE_HEADER;
 use rusd_server::access::header_token;
+use rusd_server::standby::stand_in;
 use rusd_server::{Error, Server};
 use rusd_storage::{AuthRejection, Rejection};
 use std::future::{Ready, ready};
@@ -41,6 +42,10 @@ const CONNECT_DELAY: Duration = Duration::from_millis(400);
 const AUTHENTICATE: &str = "/etcdserverpb.Auth/Authenticate";
 
 type Outcome = Result<Response<ResponseBody>, h2::Error>;
+
+/// Marks a request that a standby serves as a voter would. `standby/stand_in.rs` says why.
+#[derive(Clone, Copy)]
+pub(super) struct MayLackVoter;
 
 /// The library of a client, by which it is known what it repeats.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -148,12 +153,19 @@ impl Detours {
     }
 
     /// Notes who the client is. A member may become a standby during a request.
-    pub fn meet(&self, uri: &Uri, headers: &HeaderMap) {
-        self.agent.get_or_init(|| Agent::of(headers));
+    pub fn meet<B>(&self, request: &mut Request<B>) {
+        let agent = self.agent.get_or_init(|| Agent::of(request.headers()));
         let server = &self.middleware.server;
-        if server.consensus.is_standby() && uri.path() == AUTHENTICATE {
+        if !server.consensus.is_standby() {
+            return;
+        }
+        if matches!(agent, Agent::Go { .. }) && stand_in::begin(server, self.opened) {
+            request.extensions_mut().insert(MayLackVoter);
+        }
+        if request.uri().path() == AUTHENTICATE {
             // A client with a token has been admitted elsewhere. A new one may still be connecting.
-            let has_token = server.state.is_auth_enabled() && header_token(headers).is_some();
+            let has_token =
+                server.state.is_auth_enabled() && header_token(request.headers()).is_some();
             if has_token || self.opened.elapsed() < CONNECT_DELAY {
                 self.turns.logins.fetch_min(1, Relaxed);
             }

@@ -67,7 +67,8 @@ impl Prechecks {
         let path = request.uri().path();
         let role = consensus.role();
         // This comes first, because clients repeat a write only after this error.
-        if role == MemberRole::Standby && !serves_as_standby(path) {
+        let stands_in = || request.extensions().get::<super::detour::MayLackVoter>().is_some();
+        if role == MemberRole::Standby && !serves_as_standby(path) && !stands_in() {
             return Err(Error::NotForLearner.into());
         }
         let condition = self.server.repair.condition();
