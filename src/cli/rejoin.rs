@@ -13,7 +13,8 @@ use std::process::ExitCode;
 
 /// `rusd status` repeats its own connection flags in the `rusd rejoin` that it suggests.
 fn connection_flags() -> impl Iterator<Item = &'static str> {
-    std::iter::once("endpoints").chain(rusd_ops::status::CONNECTION_FLAGS)
+    let timeouts = ["dial-timeout", "command-timeout"];
+    std::iter::once("endpoints").chain(rusd_ops::status::CONNECTION_FLAGS).chain(timeouts)
 }
 
 pub fn command() -> Command {
