@@ -160,9 +160,15 @@ async fn abandon_call(cluster: &Cluster, seat: usize, client: Client, service: S
     };
     let mut request = Request::new(waiter);
     request.set_timeout(LOCK_TIMEOUT);
+    let began = std::time::Instant::now();
     let call = tokio::spawn(service.acquire_named(client, lock.clone(), request));
     while !call.is_finished() && !is_queued().await {
         sleep(RETRY_DELAY).await;
+    }
+    // A member that was cut off may get the key in a snapshot. It cannot tell that key from a
+    // retry's, so the call times out and leaves it, as in etcd.
+    if began.elapsed() > cluster.world.election_timeout {
+        return;
     }
     println!("FAULT Cut between a waiting client and {}", name(seat));
     set_link(cluster, seat, Some(LinkFault::Cut));

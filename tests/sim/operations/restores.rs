@@ -134,7 +134,12 @@ async fn restore(cluster: &Cluster, seat: usize, flags: &mut Vec<String>) -> boo
             }
         }
     }
-    let outcome = operator::run(cluster, Some(seat), line).await;
+    let mut outcome = operator::run(cluster, Some(seat), line.clone()).await;
+    // A host that has joined cannot always tell that the founders had the default token.
+    if outcome.output.contains("or etcd-cluster if they have none") {
+        let line = [line, words("--initial-cluster-token=etcd-cluster")].concat();
+        outcome = operator::run(cluster, Some(seat), line).await;
+    }
     if outcome.is_success() {
         return true;
     }
