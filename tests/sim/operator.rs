@@ -122,7 +122,7 @@ impl<'a> Task<'a> {
             words.push(format!("--user=root:{}", security::ROOT_PASSWORD));
             // A login takes several round trips between the members.
             if cluster.world.links.iter().flatten().any(|link| link.latency > DISTANT_LATENCY) {
-                words.push("--command-timeout=15s".into());
+                words.extend(["--dial-timeout=15s".into(), "--command-timeout=15s".into()]);
             }
         }
         let (endpoints, interruptions) = (endpoints.to_vec(), cluster.pick(&[0, 0, 1, 3]));
@@ -175,6 +175,10 @@ impl<'a> Task<'a> {
                     cluster.violation(format!("{command} has refused, but made {before} {after}"));
                 }
             }
+        }
+        // A request that has timed out may still take effect.
+        if outcome.output.contains("context deadline exceeded") {
+            self.faults_at_start = None;
         }
         Some(self.consent(outcome))
     }

@@ -132,6 +132,8 @@ async fn read_until(
         if response.canceled {
             return false;
         }
+        // A put that has timed out may follow the awaited one in the same response.
+        let mut is_reached = false;
         for kv in response.events.into_iter().filter_map(|event| event.kv) {
             if version.replace(kv.version).is_some_and(|before| kv.version != before + 1) {
                 cluster.violation(format!(
@@ -139,9 +141,10 @@ async fn read_until(
                     kv.mod_revision
                 ));
             }
-            if kv.mod_revision >= revision {
-                return true;
-            }
+            is_reached |= kv.mod_revision >= revision;
+        }
+        if is_reached {
+            return true;
         }
     }
     false
