@@ -4,13 +4,13 @@
 use crate::codec::{self, Malformed};
 use crate::common_log::CommonLog;
 use crate::conflicts::Conflicts;
-use crate::contact::ElectionContact;
-use crate::membership::{Acknowledged, MemberBinding, Rejection, Rejections, Verdict, lost_vote};
+use crate::election::{Action, Elections, Event};
+use crate::membership::{Acknowledged, MemberBinding, Rejection, Rejections, Verdict};
 use crate::peer_admission::{self, Fenced};
 use crate::route::{self, Closer, Redial, Route};
 use crate::timeouts::Timeouts;
 use crate::transfer::InterruptedSends;
-use crate::{Caller, MembershipView, PeerMetrics, caller, checksum};
+use crate::{Caller, LastSeen, MembershipView, PeerMetrics, caller, checksum};
 use parking_lot::{Mutex, RwLock};
 use rusd_storage::measure::Counter;
 use rusd_storage::progress::ProgressTracker;
@@ -133,12 +133,13 @@ pub struct PeerLinks {
     pub fenced: Fenced,
     /// The timeouts for peer traffic.
     pub timeouts: Timeouts,
-    /// Recent contact with leaders and candidates.
-    pub contact: ElectionContact,
-    /// The newest vote that this member has started to persist.
-    vote: Arc<VoteCell>,
-    /// The vote that was on disk when this process started.
-    first_vote: Option<Vote>,
+    /// Makes every decision about elections.
+    pub elections: Elections,
+    /// The last message from a leader that isn't known to be deposed. It is only for reports.
+    pub leader_heard: LastSeen,
+    /// When this member last got a vote that counts only if all voters grant theirs. It is only for
+    /// reports.
+    pub unjoined_vote: LastSeen,
     /// Heartbeats that were so late that this member must have been overloaded.
     pub late_heartbeats: Counter,
     /// Number of snapshots that are being sent or may soon be resumed. No new one should be built
@@ -176,6 +177,7 @@ impl PeerLinks {
         client_runtime: Handle,
     ) -> Arc<Self> {
         Arc::new(Self {
+            elections: Elections::new(roster.caller().member_id, timeouts, vote),
             table,
             dialer,
             roster,
@@ -185,9 +187,8 @@ impl PeerLinks {
             voters: OnceLock::new(),
             fenced: Fenced::default(),
             timeouts,
-            contact: ElectionContact::default(),
-            first_vote: vote.get(),
-            vote,
+            leader_heard: LastSeen::default(),
+            unjoined_vote: LastSeen::default(),
             late_heartbeats: Counter::default(),
             snapshots_in_flight: Arc::default(),
             deferred_standbys: watch::Sender::default(),
@@ -389,11 +390,8 @@ impl PeerLinks {
     /// # Errors
     /// The vote is implausible, or this member was rolled back.
     pub(crate) fn check_vote(&self, vote: &Vote) -> Result<(), Malformed> {
-        let own = self.vote.get();
-        codec::check_term_jump(vote, own)?;
-        let me = self.roster.caller().member_id;
-        // A member without any vote is new.
-        let Some(reason) = own.and_then(|own| lost_vote(me, self.first_vote, own, *vote)) else {
+        codec::check_term_jump(vote, self.elections.vote())?;
+        let Some(Action::Fence(reason)) = self.elections.step(Event::Reported(*vote)) else {
             return Ok(());
         };
         self.fenced.set(reason);

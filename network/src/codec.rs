@@ -229,10 +229,11 @@ pub fn vote_request_to(request: &VoteRequest<TypeConfig>) -> pb::VoteRequest {
         vote: Some(vote_to(&request.vote)),
         last: request.last_log_id.as_ref().map(log_id_to),
         leadership_transfer: request.leadership_transfer_from.is_some(),
+        lead_micros: 0,
     }
 }
 
-/// Decodes a (pre-)vote request, except for `leadership_transfer`, which `voting.rs` handles.
+/// Decodes a (pre-)vote request, except for the fields that only the election machine reads.
 pub fn vote_request_from(message: pb::VoteRequest) -> Result<VoteRequest<TypeConfig>, Malformed> {
     Ok(VoteRequest::new(vote_from(message.vote)?, message.last.map(log_id_from).transpose()?))
 }

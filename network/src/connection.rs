@@ -5,9 +5,9 @@
 use crate::channel::{Client, PeerLinks, TrafficClass};
 use crate::codec::Malformed;
 use crate::common_log::CommonLog;
+use crate::election::Round;
 use crate::membership::Acknowledged;
-use crate::voting::{self, Round};
-use crate::{PeerMetrics, codec, pb, transfer};
+use crate::{PeerMetrics, codec, pb, transfer, voting};
 use anyerror::AnyError;
 use futures::{Stream, StreamExt, future, stream};
 use openraft::alias::SnapshotOf;
@@ -26,7 +26,7 @@ use rusd_storage::types::LogPosition;
 use std::future::Future;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 use tokio_util::sync::CancellationToken;
 use tonic::{Request, Response, Status};
 
@@ -72,25 +72,6 @@ impl Connection {
         let response = self.links.call(self.target, purpose, timeout, message, call).await;
         self.metrics.outcome(response.is_ok());
         response.map_err(unreachable)
-    }
-
-    /// Requests a vote and checks the response. A fenced member must not be elected.
-    async fn request_vote(
-        &self,
-        round: Round,
-        rpc: &VoteRequest<TypeConfig>,
-        option: RPCOption,
-    ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
-        let response = voting::request(&self.links, self.target, round, rpc, option.hard_ttl());
-        let response = codec::vote_response_from(response.await.map_err(unreachable)?)?;
-        self.links.check_vote(&response.vote)?;
-        if self.links.fenced.is_set() {
-            return Err(unreachable("this member is leaving"));
-        }
-        if response.last_log_id > rpc.last_log_id {
-            self.links.contact.is_behind.store(true, Relaxed);
-        }
-        Ok(response)
     }
 
     /// Returns how much of the log the peer is known to have. Verifies a guess first, if that may
@@ -207,7 +188,7 @@ impl RaftNetworkV2<TypeConfig> for Connection {
                 return Ok(Box::pin(stream::empty()) as BoxStream<'s, _>);
             };
             // Any message would delay the followers' election.
-            if self.links.contact.gives_way.load(Relaxed) {
+            if self.links.elections.read(|it| it.is_giving_way(Instant::now())) {
                 return Err(unreachable("this leader gives way"));
             }
             if self.common_log(&first).await?.trim(&mut first) {
@@ -273,7 +254,7 @@ impl RaftNetworkV2<TypeConfig> for Connection {
     async fn vote(
         &mut self,
         rpc: VoteRequest<TypeConfig>,
-        option: RPCOption,
+        _option: RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
         let guess = |voters| {
             self.links.common_logs.lock().insert(
@@ -282,32 +263,9 @@ impl RaftNetworkV2<TypeConfig> for Connection {
             )
         };
         guess(None);
-        let response = self.request_vote(Round::Vote, &rpc, option).await?;
+        let asking = voting::request(&self.links, self.target, Round::Vote, &rpc, Duration::ZERO);
+        let (response, _) = asking.await.map_err(unreachable)?;
         guess(response.last_log_id);
-        Ok(response)
-    }
-
-    async fn pre_vote(
-        &mut self,
-        rpc: VoteRequest<TypeConfig>,
-        option: RPCOption,
-    ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
-        let response = self.request_vote(Round::PreVote, &rpc, option).await?;
-        if response.vote_granted
-            && !response.vote.committed
-            && response.vote.leader_id.voted_for == rpc.vote.leader_id.voted_for
-        {
-            // The peer has voted for this member, and both responses may have waited for the same
-            // sync. Let the vote count first, or an election that is already won would be
-            // restarted.
-            tokio::time::sleep(self.links.timeouts.heartbeat).await;
-        }
-        if response.vote_granted {
-            if self.links.contact.has_yielded.load(Relaxed) {
-                return Err(unreachable("this member has yielded to another candidate"));
-            }
-            self.metrics.pre_voted.touch();
-        }
         Ok(response)
     }
 

@@ -13,6 +13,8 @@
 use crate::call::CallError;
 use crate::cause::cause;
 use crate::channel::{Client, PeerLinks, TrafficClass};
+use crate::election::Event;
+use crate::election::ranking::Health;
 use crate::membership::Verdict;
 use crate::pb::{DiskSpace, Inflow, PingRequest, PingResponse};
 use crate::peer_admission::parse_rejection;
@@ -39,6 +41,8 @@ pub struct LivePeer {
     pub etcd_version: (u64, u64),
     /// The newest peer protocol version that it supports.
     pub protocol: u32,
+    /// How well it would lead.
+    pub health: Health,
     /// Whether the member reports that its disk is slow.
     pub disk_is_slow: bool,
     /// Whether the member reports that its disk is nearly full.
@@ -104,6 +108,11 @@ impl Liveness {
     /// Pings the member now, for callers that can't rely on the last periodic ping.
     pub async fn responds(&self, id: u64) -> bool {
         self.ping(id).await.is_ok()
+    }
+
+    /// Pings the member now, and returns its health; `None` if it does not respond.
+    pub async fn health_now(&self, id: u64) -> Option<Health> {
+        self.ping(id).await.ok().as_ref().map(Health::of)
     }
 
     /// Pings the member now. Returns its verdict on this member; `None` if it sends none.
@@ -240,6 +249,9 @@ impl Liveness {
             )
             .await;
         metrics.outcome(answer.is_ok());
+        let round_trip = answer.is_ok().then(|| begin.elapsed());
+        let place = answer.as_ref().ok().map(|it| it.caller_place).filter(|place| *place > 0);
+        self.links.elections.step(Event::Pinged { peer: id, round_trip, place });
         if let Err(CallError::Failed(status)) = &answer {
             self.links.leave_wrong_server(id, TrafficClass::Heartbeat, status);
         }
@@ -288,6 +300,7 @@ impl Liveness {
                 round_trip,
                 etcd_version,
                 protocol,
+                health: Health::of(answer),
                 disk_is_slow,
                 disk_is_low,
                 disk_space: answer.disk_space,

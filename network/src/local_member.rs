@@ -12,9 +12,6 @@ pub trait LocalMember: Send + Sync + 'static {
     fn vote(&self) -> Option<Vote>;
     /// Whether `leader` is still the leader of `term`, as far as this member knows.
     fn confirms(&self, term: u64, leader: u64) -> bool;
-    /// Whether this member is a leader with a quorum or in contact with its leader, and so grants
-    /// no vote.
-    fn has_live_leader(&self) -> bool;
     /// Returns a read index that was confirmed after the request of `from` arrived. `from` confirms
     /// that this member is the leader of `granted_term`; 0 means no confirmation.
     async fn read_index(&self, from: u64, granted_term: u64) -> Result<u64, pb::Refusal>;

@@ -1,6 +1,6 @@
 //! Per-peer metrics, exported on `/metrics`.
 
-use crate::contact::LastSeen;
+use crate::LastSeen;
 use parking_lot::Mutex;
 use rusd_storage::measure::{Counter, Histogram, Inflight, Stopwatch};
 use std::sync::Weak;
@@ -39,8 +39,6 @@ pub struct PeerMetrics {
     pub followed: LastSeen,
     /// Whether its last response to a heartbeat was prompt, and allowed slack.
     pub allows_slack: AtomicBool,
-    /// When the peer last granted this member a pre-vote.
-    pub pre_voted: LastSeen,
     /// No later entry has left this process for the peer.
     pub last_sent_index: AtomicU64,
     /// Held by the peer's newest append stream. An older one may linger after a partition.

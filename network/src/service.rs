@@ -3,6 +3,7 @@
 
 use crate::append_window::{self, AppendWindow};
 use crate::channel::{PeerLinks, TrafficClass};
+use crate::election::{Action, Event, Round};
 use crate::inbound_traffic::InboundMeter;
 use crate::local_member::LocalMember;
 use crate::membership::{self, Acknowledged, FencingReason, MemberBinding, Rejection, Verdict};
@@ -221,21 +222,35 @@ impl ServiceState {
         Ok(request)
     }
 
-    /// Records contact with a leader, unless it is known to be deposed.
-    fn contact(&self, vote: &Vote) {
+    /// Records a message of a leader, which counts as arriving `slack` later too.
+    fn contact(&self, vote: &Vote, slack: Duration) {
+        let (leader, term) = (vote.leader_id.voted_for, vote.leader_id.term);
+        let is_reachable = self.links.metrics(leader).active.load(Relaxed);
+        let action =
+            self.links.elections.step(Event::LeaderMessage { leader, term, slack, is_reachable });
+        // A member that is far behind may not know the leader's URLs yet.
+        if action == Some(Action::Distrust) && self.links.table.ids().contains(&leader) {
+            tracing::warn!(
+                leader = format!("{leader:x}"),
+                "the leader sends heartbeats but does not respond to pings; it is replaced if a \
+                 quorum agrees. Check the network and the leader's peer URLs"
+            );
+        }
         if is_current(vote, self.local.vote()) {
-            self.record_leader_message(vote.leader_id.voted_for, Duration::ZERO);
+            self.links.leader_heard.touch_ahead(slack);
         }
     }
 
-    fn record_leader_message(&self, leader: u64, slack: Duration) {
-        if self.links.metrics(leader).active.load(Relaxed) {
-            self.links.contact.reachable_leader.touch_ahead(slack);
-        }
-        self.links.contact.leader.touch_ahead(slack);
-        if !slack.is_zero() {
-            self.links.contact.idle_leader.touch_ahead(slack);
-        }
+    async fn respond_to_candidate(
+        &self,
+        round: Round,
+        request: Request<pb::VoteRequest>,
+    ) -> Result<Response<pb::VoteResponse>, Status> {
+        let (caller, message) = (self.admit(&request)?, request.into_inner());
+        let request = self.vote_request_from(&caller, message)?;
+        let standing = self.links.roster.standing();
+        let response = voting::respond(&self.raft, &self.links, round, message, request).await;
+        Ok(Response::new(codec::vote_response_to(&response.map_err(fatal)?, standing)))
     }
 
     /// Receives and installs a snapshot. Returns the vote for the response. Only one call may run
@@ -281,7 +296,7 @@ impl ServiceState {
             .inspect_err(|status| self.log_rejected(caller, "a snapshot", status))?;
         match (received, self.local.vote()) {
             (Some((vote, snapshot)), own) if is_current(&vote, own) => {
-                self.contact(&vote);
+                self.contact(&vote, Duration::ZERO);
                 Ok(self.raft.install_full_snapshot(vote, snapshot).await.map_err(fatal)?.vote)
             }
             // The sender was deposed, and learns that from our vote.
@@ -419,7 +434,7 @@ impl RaftInternal for Service {
                 move |_, message| {
                     let request = parts.append_from(&caller, message);
                     match &request {
-                        Ok(request) => parts.contact(&request.vote),
+                        Ok(request) => parts.contact(&request.vote, Duration::ZERO),
                         Err(error) => {
                             metrics.received_failures.fetch_add(1, Relaxed);
                             tracing::warn!(
@@ -453,7 +468,7 @@ impl RaftInternal for Service {
         let request = self.0.append_from(&caller, request.into_inner());
         let request =
             request.inspect_err(|status| self.0.log_rejected(&caller, "a heartbeat", status))?;
-        self.0.contact(&request.vote);
+        self.0.contact(&request.vote, Duration::ZERO);
         let response = self.0.raft.append_entries(request).await.map_err(fatal)?;
         Ok(Response::new(codec::append_response_to(response)))
     }
@@ -462,32 +477,14 @@ impl RaftInternal for Service {
         &self,
         request: Request<pb::VoteRequest>,
     ) -> Result<Response<pb::VoteResponse>, Status> {
-        let caller = self.0.admit(&request)?;
-        let keeps_leader = !request.get_ref().leadership_transfer && self.0.local.has_live_leader();
-        let vote_request = self.0.vote_request_from(&caller, request.into_inner())?;
-        let standing = self.0.links.roster.standing();
-        let response = voting::vote(&self.0.raft, vote_request, self.0.local.vote(), keeps_leader)
-            .await
-            .map_err(fatal)?;
-        Ok(Response::new(codec::vote_response_to(&response, standing)))
+        self.0.respond_to_candidate(Round::Vote, request).await
     }
 
     async fn pre_vote(
         &self,
         request: Request<pb::VoteRequest>,
     ) -> Result<Response<pb::VoteResponse>, Status> {
-        let caller = self.0.admit(&request)?;
-        let vote_request = self.0.vote_request_from(&caller, request.into_inner())?;
-        let standing = self.0.links.roster.standing();
-        let response = voting::pre_vote(
-            &self.0.raft,
-            &self.0.links,
-            vote_request,
-            self.0.local.has_live_leader(),
-        )
-        .await
-        .map_err(fatal)?;
-        Ok(Response::new(codec::vote_response_to(&response, standing)))
+        self.0.respond_to_candidate(Round::PreVote, request).await
     }
 
     async fn install_snapshot(
@@ -558,9 +555,9 @@ impl RaftInternal for Service {
         let pb::ConfirmRequest { term, leader, heartbeat, slack_millis } = request.into_inner();
         let max_slack = self.0.links.timeouts.max_slack();
         let granted = self.0.local.confirms(term, leader);
-        if granted && heartbeat && leader == caller.member_id {
-            self.0
-                .record_leader_message(leader, max_slack.min(Duration::from_millis(slack_millis)));
+        if heartbeat && leader == caller.member_id {
+            let slack = max_slack.min(Duration::from_millis(slack_millis));
+            self.0.contact(&Vote::new_committed(term, leader), slack);
         }
         let max_slack_millis = max_slack.as_millis() as u64;
         Ok(Response::new(pb::ConfirmResponse { granted, max_slack_millis }))

@@ -1,18 +1,18 @@
-//! RequestVote and PreVote, with two rules beyond openraft's: a candidate counts a vote by the
-//! voter's [standing](crate::membership::Standing), and a member with a live leader rejects
-//! candidates.
+//! RequestVote and PreVote, between the election machine, openraft and the peers. A candidate
+//! counts a vote by the voter's [standing](crate::membership::Standing).
 //!
-//! openraft has the latter too, but bases it on a setting that must be much longer than the
-//! election timeout (`timeouts.rs`). So the rule is applied here, and openraft's is bypassed. It
-//! only prevents disruptive elections: neither reads nor leases rely on it.
+//! openraft also refuses candidates while it has a leader, but by a setting that must be much
+//! longer than the election timeout (`timeouts.rs`). So that rule is bypassed, and the machine's
+//! applies.
 
+use crate::codec::Malformed;
+use crate::election::{Action, Candidacy, Event, Round};
 use crate::{CallError, Client, PeerLinks, Raft, TrafficClass, codec, pb};
 use futures::future::join_all;
 use openraft::errors::RaftError;
 use openraft::raft::{VoteRequest, VoteResponse};
-use rusd_storage::raft::types::{TypeConfig, Vote};
-use std::sync::atomic::Ordering::Relaxed;
-use std::time::Duration;
+use rusd_storage::raft::types::TypeConfig;
+use std::time::{Duration, Instant};
 
 /// Why a reachable quorum elects no leader, and the remedy.
 pub const UNJOINED_VOTER: &str = "waiting for all voters: the quorum needs a member with a new data \
@@ -20,21 +20,50 @@ pub const UNJOINED_VOTER: &str = "waiting for all voters: the quorum needs a mem
     Start the missing voters. If they are lost for good, stop the new member and start the member \
     with the newest data with --force-new-cluster";
 
-/// The two rounds of an election.
-#[derive(Clone, Copy)]
-pub enum Round {
-    PreVote,
-    Vote,
+/// Why a request for a vote has no usable response.
+#[derive(Debug, thiserror::Error)]
+pub enum VoteError {
+    /// The RPC has failed.
+    #[error(transparent)]
+    Call(#[from] CallError),
+    /// The response must not reach openraft.
+    #[error(transparent)]
+    Malformed(#[from] Malformed),
+    /// A fenced member must not be elected.
+    #[error("this member is leaving")]
+    Fenced,
 }
 
-/// Requests a vote. One that does not count towards a mere quorum is returned as denied, unless all
-/// other voters grant the same request.
+/// Requests a vote, and tells the machine the response. Returns that, with the machine's action.
+///
+/// # Errors
+/// See [`VoteError`].
 pub async fn request(
     links: &PeerLinks,
     voter: u64,
     round: Round,
     rpc: &VoteRequest<TypeConfig>,
-    timeout: Duration,
+    lead: Duration,
+) -> Result<(VoteResponse<TypeConfig>, Option<Action>), VoteError> {
+    let asked_at = Instant::now();
+    let response = codec::vote_response_from(by_standing(links, voter, round, rpc, lead).await?)?;
+    let (vote, is_granted) = (response.vote, response.vote_granted);
+    links.check_vote(&vote)?;
+    if links.fenced.is_set() {
+        return Err(VoteError::Fenced);
+    }
+    let action = links.elections.step(Event::Response { round, voter, asked_at, vote, is_granted });
+    Ok((response, action))
+}
+
+/// A vote that does not count towards a mere quorum is returned as denied, unless all other voters
+/// grant the same request.
+async fn by_standing(
+    links: &PeerLinks,
+    voter: u64,
+    round: Round,
+    rpc: &VoteRequest<TypeConfig>,
+    lead: Duration,
 ) -> Result<pb::VoteResponse, CallError> {
     let send = |mut client: Client, request| async move {
         match round {
@@ -42,9 +71,10 @@ pub async fn request(
             Round::Vote => client.request_vote(request).await,
         }
     };
-    let ask = |id| {
-        links.call(id, TrafficClass::Heartbeat, Some(timeout), codec::vote_request_to(rpc), send)
-    };
+    let lead_micros = u64::try_from(lead.as_micros()).unwrap_or(u64::MAX);
+    let message = pb::VoteRequest { lead_micros, ..codec::vote_request_to(rpc) };
+    let ask =
+        |id| links.call(id, TrafficClass::Heartbeat, Some(links.timeouts.stall), message, send);
     let own = links.roster.standing();
     let response = ask(voter).await;
     links.metrics(voter).outcome(response.is_ok());
@@ -57,47 +87,49 @@ pub async fn request(
     let me = rpc.vote.leader_id.voted_for;
     let others = voters.iter().copied().filter(|id| ![me, voter].contains(id));
     // A voter that hangs is noticed only after this request has timed out.
-    links.contact.unjoined_vote.touch();
+    links.unjoined_vote.touch();
     let answers = join_all(others.map(ask)).await;
     let is_unanimous = answers.iter().all(|answer| answer.as_ref().is_ok_and(|it| it.granted));
     Ok(pb::VoteResponse { granted: is_unanimous && voters.contains(&me), ..response })
 }
 
-type Outcome = Result<VoteResponse<TypeConfig>, RaftError<TypeConfig>>;
-
-/// Handles a vote request. `own` is this member's vote. It `keeps_leader` if that is alive and has
-/// not transferred leadership to the candidate.
-pub async fn vote(
-    raft: &Raft,
-    request: VoteRequest<TypeConfig>,
-    own: Option<Vote>,
-    keeps_leader: bool,
-) -> Outcome {
-    if keeps_leader {
-        // A pre-vote changes nothing, and returns the state that the candidate needs.
-        return Ok(VoteResponse { vote_granted: false, ..raft.pre_vote(request).await? });
-    }
-    // Naming the current leader bypasses openraft's lease, and nothing else. If a newer leader has
-    // just appeared, its lease holds.
-    raft.vote(VoteRequest { leadership_transfer_from: own, ..request }).await
-}
-
-/// Handles a pre-vote request: would this member vote for the candidate?
-pub async fn pre_vote(
+/// Handles a request for a vote or a pre-vote. `request` is the decoded `message`.
+pub(crate) async fn respond(
     raft: &Raft,
     links: &PeerLinks,
+    round: Round,
+    message: pb::VoteRequest,
     request: VoteRequest<TypeConfig>,
-    has_live_leader: bool,
-) -> Outcome {
-    let (vote, last) = (request.vote, request.last_log_id);
-    let own = raft.pre_vote(request).await?;
-    let vote_granted = !has_live_leader && last >= own.last_log_id && vote >= own.vote;
-    if vote_granted {
-        links.contact.candidate.touch();
-        // Of two concurrent candidates, exactly one sees the other as better.
-        if last > own.last_log_id || vote.leader_id.voted_for < links.roster.caller().member_id {
-            links.contact.has_yielded.store(true, Relaxed);
+) -> Result<VoteResponse<TypeConfig>, RaftError<TypeConfig>> {
+    let (arrived_at, mut hastened) = (Instant::now(), links.elections.watch());
+    loop {
+        // This changes nothing, and returns the state that the machine and the candidate need.
+        let own = raft.pre_vote(request.clone()).await?;
+        let candidacy = Candidacy {
+            round,
+            vote: request.vote,
+            log: request.last_log_id.cmp(&own.last_log_id),
+            lead: Duration::from_micros(message.lead_micros),
+            is_transfer: round == Round::Vote && message.leadership_transfer,
+            is_fenced: links.fenced.is_set(),
+            arrived_at,
+        };
+        hastened.mark_unchanged();
+        match links.elections.step(Event::Request(candidacy)) {
+            Some(Action::Hold(until)) => {
+                let _ = tokio::time::timeout_at(until.into(), hastened.changed()).await;
+            }
+            Some(Action::Refuse) => return Ok(VoteResponse { vote_granted: false, ..own }),
+            Some(Action::Grant) if round == Round::PreVote => {
+                return Ok(VoteResponse { vote_granted: true, ..own });
+            }
+            // Naming the current leader bypasses openraft's lease, and nothing else. If a newer
+            // leader has just appeared, its lease holds.
+            Some(Action::Grant) => {
+                let leadership_transfer_from = Some(own.vote);
+                return raft.vote(VoteRequest { leadership_transfer_from, ..request }).await;
+            }
+            other => unreachable!("a request leads to {other:?}"),
         }
     }
-    Ok(VoteResponse { vote_granted, ..own })
 }

@@ -27,7 +27,7 @@ use rusd_network::{Service, routing};
 use rusd_server::Server;
 use rusd_server::background::compactor::{self, Compactor};
 use rusd_server::background::{
-    audit_prefixes, backups, cluster_version, corruption, delta_purging, leader_priority, publish,
+    audit_prefixes, backups, cluster_version, corruption, delta_purging, handover, publish,
     reclaim, revision_times, scrub, self_check, slow_disk, space,
 };
 use rusd_server::consensus::log_purging::LogPurger;
@@ -136,6 +136,7 @@ pub fn for_consensus(
     let is_covered = move |id| !member.engine.is_low() && member.consensus.heartbeats_cover(id);
     group.start("pings", |end| liveness.clone().run(is_covered, end));
     group.start("dead leaders", |_| fast_failover::watch(consensus.clone(), liveness.clone()));
+    group.start_background("handover", server, |server| Box::pin(handover::watch(server)));
     group.start("returning members", |_| {
         consensus.clone().reset_backoff_on_reconnect(liveness.clone())
     });
@@ -251,10 +252,6 @@ pub fn for_background_work(
     });
     group.start_background("cluster version log", server, |server| {
         Box::pin(cluster_version::log_changes(server))
-    });
-    group.start_background("slow disk", server, |server| Box::pin(slow_disk::watch(server)));
-    group.start_background("leader priority", server, |server| {
-        Box::pin(leader_priority::watch(server))
     });
     group.start_background("standby", server, |server| Box::pin(rusd_server::standby::run(server)));
     group.start_background("disk probe", server, |server| Box::pin(slow_disk::probe(server)));

@@ -323,7 +323,8 @@ pub mod server {
             pub use rusd_server::background::self_check::{ScrubPace, run};
         }
         pub mod slow_disk {
-            pub use rusd_server::background::slow_disk::{is_slow, probe, watch};
+            pub use rusd_server::background::handover::watch;
+            pub use rusd_server::background::slow_disk::{is_slow, probe};
         }
         pub mod space {
             pub use rusd_server::background::space::{defragment, reclaim, watch};

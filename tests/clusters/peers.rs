@@ -135,7 +135,7 @@ async fn a_removed_member_that_has_only_voted_says_what_to_do_with_its_data() {
     let candidate = FakePeer { client, caller: identity(&cluster, 1) };
     let vote = Vote { term: 1, voted_for: candidate.caller.member_id, committed: false };
     let last = Some(position(0));
-    let request = VoteRequest { vote: Some(vote), last, leadership_transfer: false };
+    let request = VoteRequest { vote: Some(vote), last, ..VoteRequest::default() };
     candidate.vote(request).await.expect("it votes");
     cluster.kill(VICTIM);
 
@@ -315,6 +315,7 @@ async fn non_members_are_rejected() {
                     vote: Some(false_vote(&me)),
                     last: Some(position(u64::MAX - 1)),
                     leadership_transfer: true,
+                    lead_micros: u64::MAX,
                 })
                 .await,
             fake_peer.heartbeat(append(&me, vec![])).await,

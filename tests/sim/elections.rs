@@ -1,16 +1,16 @@
 //! Counts elections. An idle cluster has none. A leader transfer takes one, which its target wins,
-//! even if syncs take longer than the election timeout. Any other fault may rightly cause more
-//! elections, so these checks run before the first. So do the checks of one-way links, and of a
-//! power cut right after the election.
+//! even if syncs take longer than the election timeout. So does the silent loss of the leader. Any
+//! other fault may rightly cause more elections, so these checks run before the first. So do the
+//! checks of one-way links, and of a power cut right after the election.
 
 use crate::checks;
-use crate::cluster::{Cluster, name};
+use crate::cluster::{Cluster, name, names};
 use crate::faults::{self, Fault};
 use crate::requests::request;
 use crate::world::Feature;
 use rusd::pb::etcdserverpb::{MoveLeaderRequest, StatusResponse};
 use rusd_sim::protocol::{Command, Disk, Link, Nanos};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 const STATUS_TIMEOUT: Duration = Duration::from_secs(1);
 /// For how many election timeouts the cluster stays idle.
@@ -35,6 +35,10 @@ pub async fn check(cluster: &Cluster) {
         !world.has_mixed_timeouts && world.longest_sync() * 3 / 2 < world.election_timeout;
     if is_steady && cluster.chance(0.4) {
         idle(cluster).await;
+    }
+    let voters = cluster.voters();
+    if is_steady && voters.len() >= 3 && world.is_fast(&voters) && !cluster.has_former_members() {
+        failover(cluster).await;
     }
     if let Some(slow) = world.slow_transfer {
         transfer(cluster, slow).await;
@@ -66,6 +70,45 @@ async fn idle(cluster: &Cluster) {
             before.leader, before.raft_term, after.leader, after.raft_term
         ));
     }
+}
+
+/// The leader's machine dies, and the first successor's may too. The next in line waits for the
+/// election timeout, and for no random time beyond it.
+async fn failover(cluster: &Cluster) {
+    let timeout = cluster.world.election_timeout;
+    // The followers learn their places, and the members' starts are over.
+    tokio::time::sleep(timeout + Duration::from_secs(1)).await;
+    let Some(leader) = cluster.leader().await else { return };
+    let mut others = cluster.voters();
+    others.retain(|seat| *seat != leader);
+    let Some(before) = status(leader).await else { return };
+    let mut lost = vec![leader];
+    if others.len() >= 4 {
+        lost.push(others.swap_remove(cluster.between(0..others.len())));
+    }
+    println!("FAILOVER after a power cut at {}", names(&lost));
+    lost.iter().for_each(|seat| cluster.stop(*seat, Command::PowerCut));
+    let began = Instant::now();
+    let first_status = async |is_awaited: &dyn Fn(&StatusResponse) -> bool| loop {
+        let all = futures::future::join_all(others.iter().copied().map(status)).await;
+        if let Some(status) = all.into_iter().flatten().find(is_awaited) {
+            return status;
+        }
+        tokio::time::sleep(timeout / 50).await;
+    };
+    first_status(&|status| status.raft_term > before.raft_term).await;
+    let waited = began.elapsed();
+    let after =
+        first_status(&|status| status.raft_term > before.raft_term && status.leader != 0).await;
+    // The last heartbeat may be one interval old. Slack, a turn, round trips and slow clocks add.
+    let expected = timeout * 3 / 4..timeout.mul_f64(1.05) + Duration::from_millis(450);
+    if !expected.contains(&waited) || after.raft_term != before.raft_term + 1 {
+        let terms = after.raft_term - before.raft_term;
+        cluster
+            .violation(format!("a failover has begun after {waited:?}, and taken {terms} terms"));
+    }
+    lost.iter().for_each(|seat| cluster.restart(*seat));
+    checks::recovery(cluster).await;
 }
 
 async fn transfer(cluster: &Cluster, slow: SlowDisks) {

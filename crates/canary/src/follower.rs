@@ -125,7 +125,7 @@ fn current_leader(server: &Server, message: &Message) -> Option<Vote> {
     let own = server.consensus.vote().get();
     check_term_jump(&vote, own).ok()?;
     own.is_none_or(|own| vote >= own).then(|| {
-        server.consensus.links().contact.leader.touch();
+        server.consensus.links().leader_heard.touch();
         vote
     })
 }
@@ -203,7 +203,7 @@ async fn heartbeat(server: &Server, message: &Message) -> Outcome {
 /// Only voters are asked. This member may be one before it has applied its promotion.
 async fn vote(server: &Server, message: &Message) -> Option<Reply> {
     let consensus = &server.consensus;
-    let has_leader = consensus.links().contact.leader.is_within(server.config.election_timeout);
+    let has_leader = consensus.links().leader_heard.is_within(server.config.election_timeout);
     if has_leader && message.context != LEADER_TRANSFER {
         return None;
     }

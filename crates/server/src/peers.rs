@@ -1,7 +1,7 @@
 //! The server's side of the peer protocol: peer admission, RPC handlers, and lease forwarding to
 //! the leader.
 
-use crate::background::{corruption, leader_priority, low_disks, slow_disk};
+use crate::background::{corruption, handover, low_disks};
 use crate::consensus::Consensus;
 use crate::consensus::commit_stall::Stall;
 use crate::leases::{LeaderLeases, RenewWait, TimeToLive};
@@ -192,9 +192,6 @@ impl LocalMember for PeerHandler {
     fn confirms(&self, term: u64, leader: u64) -> bool {
         self.server.consensus.vote().confirms(term, leader)
     }
-    fn has_live_leader(&self) -> bool {
-        self.server.consensus.has_live_leader()
-    }
     async fn read_index(&self, from: u64, granted_term: u64) -> Result<u64, pb::Refusal> {
         self.server.read.confirmed_index(from, granted_term).await
     }
@@ -208,6 +205,7 @@ impl LocalMember for PeerHandler {
         let traffic = consensus.links().metrics(from);
         // The position is read first, so that it is never newer than the role.
         let membership = self.server.state.membership_position();
+        let ranking = self.server.members.leader_transfer().ranking();
         pb::PingResponse {
             caller_is_standby_at: membership
                 .filter(|_| self.server.state.is_standby(from))
@@ -217,24 +215,18 @@ impl LocalMember for PeerHandler {
                 forwarded_bytes: traffic.forwarded_bytes.get(),
             }),
             disk_space: Some(low_disks::report(&self.server)),
-            disk_hangs: self.server.engine.metrics().hangs(consensus.timeouts().write_stall()),
+            caller_place: ranking.iter().position(|it| it.id == from).map_or(0, |at| at as u32 + 1),
             commits_are_stalled: consensus.believed_leader() == consensus.member_id()
                 && consensus.stall() == Some(Stall::Commit),
             data_dir_id: self.server.identity.data_dir_id,
             protocol_version: rusd_network::protocol().1,
-            disk_is_slow: slow_disk::is_slow(
-                &self.server.engine,
-                self.server.config.election_timeout,
-            ) || !self.server.repair.condition().is_serving(),
-            is_damaged: repair::is_damaged(&self.server),
             is_unconfirmed_copy: true,
-            leader_priority: leader_priority::offered(&self.server),
             applied_index: Some(self.server.state.applied().map_or(0, |applied| applied.index)),
             revision: self.server.state.store().revision(),
             etcd_version: ETCD_VERSION.into(),
-            disk_is_low: self.server.engine.is_low(),
             origin: self.server.consensus.links().roster.caller().origin.number(),
             clock_millis: rusd_network::prober::clock_millis(),
+            ..handover::report(&self.server)
         }
     }
 

@@ -10,7 +10,7 @@
 //! | `heartbeat` | H | the interval between heartbeats |
 //! | [`Timeouts::max_slack`] | E / 4, at most 1 s | how late an idle leader may send one |
 //! | `election` | E | how long a silent leader is trusted |
-//! | [`Timeouts::campaign_after`] | E to 1.5 E | the silence before a member campaigns |
+//! | [`Timeouts::campaign_after`] | E to 1.5 E | the wait after a start or a failed election |
 //! | `round_trip` | 2 E, at least 1 s | a request without disk I/O: a ping, a read |
 //! | | | how long a leader without a quorum sends heartbeats and refuses votes |
 //! | `stall` | 5 E, at least 5 s and `--raft-read-timeout` | a request that waits for a disk |
@@ -24,8 +24,8 @@
 //! | `stall` | | the wait for the first election at bootstrap; `--force-new-cluster`'s check |
 //! | 1 s, 10 s | as in etcd | the member list request at bootstrap and at join (`bootstrap.rs`) |
 //! | 2 E, 5 E | | how long a rejected member waits for a leader (`membership::Leaderless`) |
-//! | 5 E | | a sync, before the leader transfers leadership (`slow_disk.rs`) |
-//! | 5 E | | how long a new leader need not respond to pings (`election.rs`) |
+//! | 5 E | | a sync, before the leader transfers leadership (`handover.rs`) |
+//! | 5 E | | how long a new leader need not respond to pings (`election/machine.rs`) |
 //! | E | | a dial, before the peer's tunnel is used instead (`routing.rs`) |
 //! | `round_trip` | | the interval between further dials then |
 //! | E, at most 1 s | | the interval between pings that heartbeats cover (`liveness.rs`) |
@@ -47,9 +47,7 @@
 //! makes no progress for `stall`, or when the member responds to no ping for `round_trip`
 //! (`liveness.rs`).
 //!
-//! Two fast paths have fixed timeouts, and fall back on the above when these are too short:
-//! failover after a leader's process has exited (`fast_failover.rs`), and asking more voters to
-//! confirm a read (`read.rs`).
+//! Asking more voters to confirm a read has a fixed delay (`read.rs`).
 
 use crate::limits::PEER_STREAM_WINDOW_BYTES;
 use std::ops::Range;

@@ -107,6 +107,9 @@ pub struct VoteRequest {
     pub last: ::core::option::Option<::rusd_storage::command::state::LogPosition>,
     #[prost(bool, tag = "3")]
     pub leadership_transfer: bool,
+    /// In a pre-vote: the real request follows this much later at the earliest. Older releases skip it.
+    #[prost(uint64, tag = "4")]
+    pub lead_micros: u64,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct VoteResponse {
@@ -477,6 +480,9 @@ pub struct PingResponse {
     /// The log index of its applied membership, if that lists the caller as a standby; otherwise 0.
     #[prost(uint64, tag = "25")]
     pub caller_is_standby_at: u64,
+    /// The caller's place among this leader's successors, from 1; otherwise 0.
+    #[prost(uint32, tag = "26")]
+    pub caller_place: u32,
 }
 /// The bytes that have arrived from the caller, also of incomplete messages.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]

@@ -48,11 +48,14 @@ impl RecentSyncs {
         if self.running.or(self.writing).is_some_and(|began| now - began >= stall) {
             return true;
         }
-        let all_slow =
-            self.last.len() == SLOW_SYNC_STREAK && self.last.iter().all(|(_, took)| *took >= slow);
-        // Ignore slow syncs from long ago.
-        let fresh = self.last.back().is_some_and(|(began, took)| now - (*began + *took) < stall);
-        all_slow && fresh
+        self.last.len() == SLOW_SYNC_STREAK && self.last.iter().all(|(_, took)| *took >= slow)
+    }
+
+    fn record(&mut self, began: Instant, took: Duration) {
+        self.last.push_back((began, took));
+        if self.last.len() > SLOW_SYNC_STREAK {
+            self.last.pop_front();
+        }
     }
 }
 
@@ -67,8 +70,12 @@ impl EngineMetrics {
         std::mem::replace(&mut self.recent.lock().writing, is_writing.then(Instant::now)).is_some()
     }
 
+    /// A probe counts as a sync, so that an idle disk can prove that it is quick again.
     pub(super) fn set_probing(&self, is_probing: bool) {
-        self.recent.lock().probing = is_probing.then(Instant::now);
+        let mut recent = self.recent.lock();
+        if let Some(began) = std::mem::replace(&mut recent.probing, is_probing.then(Instant::now)) {
+            recent.record(began, began.elapsed());
+        }
     }
 
     /// Whether a write, a sync or a probe has been running for `timeout`.
@@ -83,8 +90,8 @@ impl EngineMetrics {
         self.recent.lock().last.back().is_some_and(|(began, took)| began.elapsed() < *took + period)
     }
 
-    /// Whether the disk is slow: the last three syncs each took at least `slow` and the newest
-    /// ended less than `stall` ago, or one sync has been running for `stall`.
+    /// Whether the disk is slow: the last three syncs each took at least `slow`, however long ago,
+    /// or one has been running for `stall`.
     pub fn is_slow(&self, slow: Duration, stall: Duration) -> bool {
         self.recent.lock().is_slow(Instant::now(), slow, stall)
     }
@@ -103,10 +110,7 @@ impl EngineMetrics {
         let mut recent = self.recent.lock();
         recent.writing = recent.writing.map(|_| Instant::now());
         if let Some(began) = recent.running.take() {
-            recent.last.push_back((began, took));
-            if recent.last.len() > SLOW_SYNC_STREAK {
-                recent.last.pop_front();
-            }
+            recent.record(began, took);
         }
         drop(recent);
         self.syncs.took(took);
@@ -153,8 +157,21 @@ mod tests {
             !took(&[(0, 2), (2, 0), (4, 2)], None).is_slow(at(6), slow, stall),
             "one was quick"
         );
-        assert!(!took(&[(0, 2), (2, 2), (4, 2)], None).is_slow(at(60), slow, stall), "long ago");
+        assert!(took(&[(0, 2), (2, 2), (4, 2)], None).is_slow(at(60), slow, stall), "it is idle");
         assert!(!took(&[], Some(0)).is_slow(at(4), slow, stall));
         assert!(took(&[], Some(0)).is_slow(at(5), slow, stall));
+    }
+
+    #[test]
+    fn a_quick_probe_ends_the_streak() {
+        let (metrics, hour) = (EngineMetrics::default(), Duration::from_hours(1));
+        for _ in 0..SLOW_SYNC_STREAK {
+            metrics.syncing();
+            metrics.synced(hour);
+        }
+        assert!(metrics.is_slow(hour, hour));
+        metrics.set_probing(true);
+        metrics.set_probing(false);
+        assert!(!metrics.is_slow(hour, hour));
     }
 }

@@ -152,9 +152,14 @@ fn append() -> BoxedStrategy<pb::AppendRequest> {
 
 fn message() -> BoxedStrategy<Line> {
     let line = |word: &'static str, message: &dyn Fn() -> Vec<u8>| Line::new(word, message());
-    let ask = (vote(), position(), any::<bool>()).prop_map(|(vote, last, leadership_transfer)| {
-        pb::VoteRequest { vote, last, leadership_transfer }
-    });
+    let ask = (vote(), position(), any::<bool>(), any::<u64>()).prop_map(
+        |(vote, last, leadership_transfer, lead_micros)| pb::VoteRequest {
+            vote,
+            last,
+            leadership_transfer,
+            lead_micros,
+        },
+    );
     let transfer = (vote(), 0u64..4, position()).prop_map(|(from, to, last)| pb::TransferRequest {
         from,
         to,

@@ -8,7 +8,7 @@ pub mod cluster_version;
 pub mod compactor;
 pub mod corruption;
 pub mod delta_purging;
-pub mod leader_priority;
+pub mod handover;
 pub(crate) mod low_disks;
 pub mod publish;
 pub mod reclaim;

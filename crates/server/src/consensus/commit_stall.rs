@@ -17,6 +17,7 @@
 
 use super::Consensus;
 use openraft::async_runtime::WatchReceiver;
+use rusd_network::election::{Action, Event};
 use rusd_network::{Liveness, TrafficClass, tick};
 use rusd_storage::engine::Engine;
 use std::collections::BTreeMap;
@@ -110,15 +111,13 @@ struct StallDetector<'a> {
     liveness: &'a Liveness,
     timeout: Duration,
     seen: Observations,
-    /// When this member last began to give way.
-    gave_way: Option<Instant>,
 }
 
 /// Updates [`Consensus::stall`], and tries to end a stall. Must be cancelled when consensus stops.
 pub async fn watch(consensus: &Consensus, liveness: &Liveness, engine: &Engine) {
     let timeout = consensus.timeouts().write_stall();
     let seen = Observations::default();
-    let mut detector = StallDetector { consensus, liveness, timeout, seen, gave_way: None };
+    let mut detector = StallDetector { consensus, liveness, timeout, seen };
     loop {
         let began = Instant::now();
         tick::next().await;
@@ -155,10 +154,6 @@ impl StallDetector<'_> {
         if self.seen.leadership != leadership {
             self.seen = Observations { leadership, ..Observations::default() };
             consensus.stalls.stops_appends.store(false, Relaxed);
-        }
-        let has_successor = leader != 0 && leader != consensus.member_id;
-        if has_successor || self.gave_way.is_some_and(|at| at.elapsed() > self.timeout) {
-            consensus.links.contact.gives_way.store(false, Relaxed);
         }
         let stall = if leader == consensus.member_id {
             self.lead(step, disk_hangs).then_some(Stall::Commit)
@@ -197,8 +192,8 @@ impl StallDetector<'_> {
                 continue;
             };
             let matched = progress.matched.get(&id).copied().unwrap_or(0);
-            let is_healthy = !peer.disk_is_slow && !peer.disk_hangs;
-            let lacking = (matched < progress.last && is_healthy).then_some(matched);
+            let can_write = !peer.disk_is_slow && !peer.disk_hangs;
+            let lacking = (matched < progress.last && can_write).then_some(matched);
             let is_starved = peer
                 .inflow
                 .is_some_and(|inflow| self.is_starved(id, lacking, inflow.replicated_bytes, step));
@@ -206,13 +201,13 @@ impl StallDetector<'_> {
                 any_hangs |= peer.disk_hangs;
                 writing += usize::from(!peer.disk_hangs);
                 supplied += usize::from(matched > committed || !(is_starved || peer.disk_hangs));
-                successors += usize::from(is_healthy);
+                successors += usize::from(peer.health.leads_well());
             }
         }
         let quorum = voters.len() / 2 + 1;
         let cannot_replicate = waited > self.timeout && supplied < quorum;
         if waited.is_zero() {
-            consensus.links.contact.gives_way.store(false, Relaxed);
+            consensus.links.elections.step(Event::Committed);
         } else if cannot_replicate && successors >= quorum {
             self.give_way();
         }
@@ -243,16 +238,13 @@ impl StallDetector<'_> {
             || (waited > self.timeout && failures - follower.failures_before >= MAX_FAILURES)
     }
 
-    /// Falls silent for one timeout. A leader transfer would need a successor with the whole log.
-    /// If the others elect nobody, this member leads on.
-    fn give_way(&mut self) {
-        if self.gave_way.is_none_or(|at| at.elapsed() > self.timeout * 2) {
+    /// A leader transfer would need a successor with the whole log, so the leader falls silent.
+    fn give_way(&self) {
+        if self.consensus.links.elections.step(Event::CannotReplicate) == Some(Action::GiveWay) {
             tracing::warn!(
                 "this leader's entries do not reach its followers, although heartbeats do; letting \
                  them elect another leader. Check the network, especially the MTU"
             );
-            self.gave_way = Some(Instant::now());
-            self.consensus.links.contact.gives_way.store(true, Relaxed);
         }
     }
 

@@ -1,4 +1,4 @@
-//! Leader heartbeats and CheckQuorum.
+//! Sends a leader's heartbeats, whenever the election machine allows them.
 //!
 //! openraft keeps one heartbeat in flight per member. The response may wait for that member's disk,
 //! and no heartbeat is sent while the leader waits for its own disk. So a member that has had no
@@ -16,14 +16,15 @@
 //! probe thus also stands for one 150 ms later, and a leader may pause for as long as without
 //! slack before it is replaced. The slack applies to that one probe, so nothing has to end it.
 //!
-//! A leader without a quorum stops sending heartbeats, so that the members it still reaches can
-//! elect another leader. It keeps sending non-heartbeat probes to detect when the quorum returns.
+//! A leader that must stay silent still sends probes that are no heartbeats. So it learns when its
+//! quorum returns.
 
 use crate::consensus::Consensus;
 use futures::StreamExt;
 use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
 use openraft::async_runtime::WatchReceiver;
+use rusd_network::election::{Action, Event, Machine};
 use rusd_network::{Client, PeerMetrics, TrafficClass, pb, tick};
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -42,6 +43,7 @@ async fn send_loop(consensus: Arc<Consensus>) {
     let mut table = links.table.watch();
     let mut probes = FuturesUnordered::new();
     let mut last_round: Option<(u64, Instant)> = None;
+    let mut elected_at = Instant::now();
     let mut was_triggered = true;
     let mut slack = Duration::ZERO;
     let mut last_index = 0;
@@ -49,30 +51,28 @@ async fn send_loop(consensus: Arc<Consensus>) {
         let earlier_slack = std::mem::take(&mut slack);
         let mut peers = links.table.ids();
         peers.retain(|id| *id != consensus.member_id());
-        if let Some(term) = consensus.won_term().filter(|_| !peers.is_empty()) {
+        if let Some((term, may_trigger, heartbeat)) = consensus.next_round(&peers) {
             match last_round.replace((term, Instant::now())) {
                 Some((before, at)) if before == term => {
                     warn_if_late(&consensus, at.elapsed().saturating_sub(earlier_slack));
                 }
-                _ => {
-                    consensus.elected.touch();
-                    was_triggered = true;
-                }
-            }
-            let holds_quorum = consensus.holds_quorum();
-            let heartbeat = holds_quorum && !consensus.is_stuck();
-            let index = consensus.last_index();
-            let is_quiet = std::mem::replace(&mut last_index, index) == index;
-            if heartbeat && is_quiet && consensus.applied_index() > index {
-                slack = consensus.slack_for(&peers);
+                _ => (elected_at, was_triggered) = (Instant::now(), true),
             }
             let election = consensus.timeouts().election;
+            let is_new = elected_at.elapsed() < election;
+            let index = consensus.last_index();
+            let is_quiet = std::mem::replace(&mut last_index, index) == index;
+            if heartbeat && !is_new && is_quiet && consensus.applied_index() > index {
+                slack = consensus.slack_for(&peers);
+            }
             let verify_every = if slack.is_zero() { election / 2 } else { election };
-            let triggers = !peers.iter().all(|id| {
-                consensus.follows(*id) && links.metrics(*id).heartbeat_sent.is_within(verify_every)
-            });
+            let triggers = is_new
+                || !peers.iter().all(|id| {
+                    consensus.follows(*id)
+                        && links.metrics(*id).heartbeat_sent.is_within(verify_every)
+                });
             // An error means that openraft has stopped, which `track_metrics` reports.
-            if triggers && holds_quorum && consensus.raft().trigger().heartbeat().await.is_err() {
+            if triggers && may_trigger && consensus.raft().trigger().heartbeat().await.is_err() {
                 return;
             }
             peers.retain(|id| {
@@ -144,21 +144,22 @@ fn warn_if_late(consensus: &Consensus, elapsed: Duration) {
 }
 
 impl Consensus {
-    /// The term this process has won, unless it knows a later one or has transferred leadership.
-    fn won_term(&self) -> Option<u64> {
-        let vote = self
-            .vote
-            .get()
-            .filter(|vote| vote.committed && vote.leader_id.voted_for == self.member_id)?;
-        Some(vote.leader_id.term)
-            .filter(|term| *term > self.first_term && *term != self.released_term.load(Relaxed))
+    /// Asks the machine about the next round. A leader with peers gets its term, whether openraft
+    /// may send heartbeats, and whether the probes are heartbeats too.
+    fn next_round(&self, peers: &[u64]) -> Option<(u64, bool, bool)> {
+        let sent_at = peers.iter().map(|id| self.links.metrics(*id).heartbeat_sent.at()).max()?;
+        let event = Event::HeartbeatDue { followed_at: self.followed_by_quorum_at(), sent_at };
+        Some(match self.links.elections.step(event)? {
+            Action::Heartbeat { term } => (term, true, true),
+            Action::WakeRaft { term } => (term, true, false),
+            Action::StaySilent { term } => (term, false, false),
+            other => unreachable!("a round of heartbeats leads to {other:?}"),
+        })
     }
 
-    /// Whether a peer has just responded to this leader, which is no longer new.
+    /// Whether a peer has just responded to this leader.
     fn follows(&self, id: u64) -> bool {
-        let timeouts = self.timeouts();
-        !self.elected.is_within(timeouts.election)
-            && self.links.metrics(id).followed.is_within(timeouts.heartbeat * 3 / 2)
+        self.links.metrics(id).followed.is_within(self.timeouts().heartbeat * 3 / 2)
     }
 
     /// By how much the shared tick is longer than the heartbeat interval.
@@ -187,11 +188,12 @@ impl Consensus {
     /// unless it announces slack, which it does only while all members respond promptly.
     pub fn heartbeats_cover(&self, id: u64) -> bool {
         let period = self.timeouts().heartbeat * 2;
+        let is_idle = || self.links.elections.read(|it| it.heard_within(period, Instant::now()));
         match self.believed_leader() {
             leader if leader == self.member_id => self.links.metrics(id).followed.is_within(period),
             0 => false,
-            leader if leader == id => self.links.contact.idle_leader.is_within(period),
-            _ => self.links.contact.reachable_leader.is_within(period),
+            leader if leader == id => is_idle() == Some(true),
+            _ => is_idle().is_some(),
         }
     }
 
@@ -210,33 +212,19 @@ impl Consensus {
         counted > voters / 2
     }
 
-    /// Whether this leader has a quorum, or was elected too recently to know, and wants to lead.
-    fn holds_quorum(&self) -> bool {
-        let period = self.timeouts().round_trip;
-        !self.links.contact.gives_way.load(Relaxed)
-            && (self.elected.is_within(period) || self.has_quorum_within(period))
+    /// The latest time since which a quorum has acknowledged this leader.
+    fn followed_by_quorum_at(&self) -> Option<Instant> {
+        let followed_at = |id| match id == self.member_id {
+            true => Some(Instant::now()),
+            false => self.links.metrics(id).followed.at(),
+        };
+        let mut times = Vec::from_iter(self.raft.voter_ids().map(followed_at));
+        times.sort_unstable();
+        *times.iter().rev().nth(times.len() / 2)?
     }
 
-    /// Whether openraft has sent no heartbeat for longer than its longest RPC timeout. It is then
-    /// blocked on a hung disk, and probes must not prevent the election of a new leader.
-    fn is_stuck(&self) -> bool {
-        let period = self.timeouts().stall + self.timeouts().election;
-        let has_sent = |id| self.links.metrics(id).heartbeat_sent.is_within(period);
-        !self.elected.is_within(period) && !self.links.table.ids().into_iter().any(has_sent)
-    }
-
-    /// Whether this member withholds its vote because its leader is alive (leader stickiness,
-    /// section 4.2.3 of Ongaro's dissertation). This keeps a member that rejoins after a partition
-    /// from deposing the leader.
+    /// Whether this member withholds its vote because its leader is alive.
     pub fn has_live_leader(&self) -> bool {
-        match self.vote.get().filter(|vote| {
-            vote.committed && vote.leader_id.term != self.released_term.load(Relaxed)
-        }) {
-            Some(vote) if vote.leader_id.voted_for == self.member_id => {
-                self.won_term().is_some() && self.holds_quorum()
-            }
-            Some(_) => self.links.contact.reachable_leader.is_within(self.timeouts().election),
-            None => false,
-        }
+        self.links.elections.read(Machine::trusts_until) > Some(Instant::now()) || self.is_leader()
     }
 }

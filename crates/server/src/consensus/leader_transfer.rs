@@ -5,19 +5,16 @@
 
 use crate::Error;
 use crate::consensus::Consensus;
-use crate::consensus::membership::Progress;
 use crate::leases::Leases;
 use rusd_network::Liveness;
+use rusd_network::election::Event;
+use rusd_network::election::ranking::{Health, MAX_LAG_ENTRIES, Voter, rank};
 use rusd_storage::apply::State;
-use std::cmp::Reverse;
+use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// Maximum replication lag of a successor. It cannot be zero, because writes continue until the
-/// transfer.
-const MAX_LAG_ENTRIES: u64 = 1000;
 /// A member whose ping takes this much longer than two round trips is not chosen.
 const PING_SLACK: Duration = Duration::from_millis(250);
 /// Interval between checks that a successor is ready.
@@ -88,18 +85,20 @@ impl LeaderTransfer {
     /// leader.
     ///
     /// # Errors
-    /// No quorum is reachable, so no election could succeed (fails immediately), or the transfer
-    /// timed out.
+    /// No quorum is reachable, or all other voters are unfit, which fails at once. Or the transfer
+    /// has timed out.
     pub async fn to_best(&self, timeout: Duration) -> Result<u64, Error> {
         let deadline = Instant::now() + timeout;
         let mut last = Error::Unhealthy;
         loop {
-            let (reachable, slow) = self.ping_voters().await;
+            let (ranked, alive) = self.rank_after_pings().await;
             // This member also votes.
-            if reachable.len() + slow + 1 < self.consensus.voters().len() / 2 + 1 {
+            if alive + 1 < self.consensus.voters().len() / 2 + 1
+                || (!ranked.is_empty() && ranked.iter().all(|it| it.health == Health::Unfit))
+            {
                 return Err(last);
             }
-            for target in self.successors().into_iter().filter(|id| reachable.contains(id)) {
+            for target in ranked.iter().filter(|it| it.may_succeed()).map(|it| it.id) {
                 if Instant::now() >= deadline {
                     break;
                 }
@@ -116,33 +115,28 @@ impl LeaderTransfer {
         }
     }
 
-    /// Pings the recently seen voters, to avoid choosing and waiting for one that has just exited.
-    /// Returns those that respond, and the number that timed out but may be alive.
-    async fn ping_voters(&self) -> (Vec<u64>, usize) {
+    /// Ranks the voters by what they report now, so that none is chosen that has just exited or
+    /// found damage. Also returns how many may be alive, which includes those that are slow to
+    /// respond.
+    async fn rank_after_pings(&self) -> (Vec<Voter>, usize) {
         let me = self.consensus.member_id();
-        let seen = self
-            .consensus
-            .voters()
-            .into_iter()
-            .filter(|id| *id != me)
-            .filter_map(|id| Some((id, self.liveness.seen(id)?)));
-        let pings = seen.map(|(id, seen)| async move {
-            (
-                id,
-                tokio::time::timeout(PING_SLACK + seen.round_trip * 2, self.liveness.responds(id))
-                    .await,
-            )
-        });
-        let results = futures::future::join_all(pings).await;
-        let slow = results.iter().filter(|(_, result)| result.is_err()).count();
-        (
-            results
-                .into_iter()
-                .filter(|(_, result)| matches!(result, Ok(true)))
-                .map(|(id, _)| id)
-                .collect(),
-            slow,
-        )
+        let others = self.consensus.voters().into_iter().filter(|id| *id != me);
+        let pings =
+            others.filter_map(|id| Some((id, self.liveness.seen(id)?))).map(async |(id, seen)| {
+                let timeout = PING_SLACK + seen.round_trip * 2;
+                (id, tokio::time::timeout(timeout, self.liveness.health_now(id)).await)
+            });
+        let reports = BTreeMap::from_iter(futures::future::join_all(pings).await);
+        let mut voters = self.ranking();
+        for voter in &mut voters {
+            match reports.get(&voter.id) {
+                Some(Ok(Some(health))) => voter.health = *health,
+                // It may respond to the next ping.
+                Some(Err(_)) => voter.lag = None,
+                _ => voter.health = Health::Unfit,
+            }
+        }
+        (rank(voters), reports.values().filter(|report| **report != Ok(None)).count())
     }
 
     fn other_leader(&self) -> Result<u64, Error> {
@@ -154,41 +148,44 @@ impl LeaderTransfer {
         }
     }
 
-    /// Returns the other voters that are ready, best first: by disk health, then priority, then
-    /// replication lag, then connection age.
-    pub fn successors(&self) -> Vec<u64> {
-        let me = self.consensus.member_id();
+    /// The other voters, the best successor first. It is empty unless this member is the leader.
+    pub fn ranking(&self) -> Vec<Voter> {
         let Some(progress) = self.consensus.progress() else { return Vec::new() };
-        let voters = self
-            .state
-            .members()
-            .into_iter()
-            .filter(|record| record.id != me && record.role().has_vote());
-        let mut ready: Vec<_> = voters
-            .filter_map(|record| {
-                let (seen, behind) = (self.liveness.seen(record.id)?, lag(&progress, record.id)?);
-                Some((
-                    seen.disk_is_slow || seen.disk_hangs,
-                    Reverse(seen.leader_priority),
-                    behind,
-                    seen.since,
-                    record.id,
-                ))
-            })
-            .collect();
-        ready.sort_unstable();
-        ready.into_iter().map(|(.., id)| id).collect()
+        let voter = |id| {
+            let seen = self.liveness.seen(id);
+            Voter {
+                id,
+                health: seen.map_or(Health::Unfit, |seen| seen.health),
+                lag: progress.lag(id),
+                priority: seen.map_or(0, |seen| seen.leader_priority),
+                since: seen.map(|seen| seen.since),
+            }
+        };
+        let me = self.consensus.member_id();
+        let members = self.state.members().into_iter();
+        rank(
+            members
+                .filter(|it| it.id != me && it.role().has_vote())
+                .map(|it| voter(it.id))
+                .collect(),
+        )
     }
 
-    /// Returns the best successor, if its disk is healthy.
+    /// Returns the other voters that may succeed now, the best first.
+    pub fn successors(&self) -> Vec<u64> {
+        self.ranking().iter().filter(|it| it.may_succeed()).map(|it| it.id).collect()
+    }
+
+    /// Returns the best successor, if it would lead well.
     pub fn healthy_successor(&self) -> Option<u64> {
-        let best = *self.successors().first()?;
-        self.liveness.seen(best).filter(|seen| !seen.disk_is_slow).map(|_| best)
+        let best = *self.ranking().first()?;
+        (best.may_succeed() && best.health.leads_well()).then_some(best.id)
     }
 
+    /// An operator may name any voter, so its health does not count here.
     fn is_ready(&self, target: u64) -> bool {
-        let Some(progress) = self.consensus.progress() else { return false };
-        self.liveness.seen(target).is_some() && lag(&progress, target).is_some()
+        let lag = self.consensus.progress().and_then(|progress| progress.lag(target));
+        self.liveness.seen(target).is_some() && lag.is_some_and(|lag| lag <= MAX_LAG_ENTRIES)
     }
 }
 
@@ -197,7 +194,7 @@ struct ReleaseTermGuard<'a>(&'a Consensus, u64);
 
 impl Drop for ReleaseTermGuard<'_> {
     fn drop(&mut self) {
-        self.0.released_term.fetch_max(self.1, Relaxed);
+        self.0.links.elections.step(Event::Resigned(self.1));
     }
 }
 
@@ -225,7 +222,7 @@ impl Consensus {
                 // duplicates.
                 (leader, now) if leader == self.member_id && now == term => {
                     if !is_alive() {
-                        self.released_term.store(term, Relaxed);
+                        self.links.elections.step(Event::Resigned(term));
                     }
                     self.raft()
                         .trigger()
@@ -251,37 +248,6 @@ impl Consensus {
                 Err(_) if Instant::now() < deadline => {}
                 Err(_) => return Err(Error::TimeoutLeaderTransfer),
             }
-        }
-    }
-}
-
-/// A successor's replication lag; `None` if it is too large. A member with no known match index
-/// never qualifies, even if the whole log is shorter than [`MAX_LAG_ENTRIES`].
-fn lag(progress: &Progress, id: u64) -> Option<u64> {
-    progress.lag(id).filter(|lag| *lag <= MAX_LAG_ENTRIES)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use std::collections::BTreeMap;
-
-    #[test]
-    fn a_lagging_member_is_no_successor_wherever_the_log_starts() {
-        for begin in [0, 1 << 32] {
-            let matched = BTreeMap::from([(1, begin + 500), (2, begin + 499), (3, begin + 1)]);
-            let young = Progress { last: begin + 500, matched: matched.clone() };
-            assert_eq!(
-                [1, 2, 3, 4].map(|id| lag(&young, id)),
-                [Some(0), Some(1), Some(499), None],
-                "{begin}"
-            );
-            let old = Progress { last: begin + 1500, matched };
-            assert_eq!(
-                [1, 2, 3, 4].map(|id| lag(&old, id)),
-                [Some(1000), None, None, None],
-                "{begin}"
-            );
         }
     }
 }

@@ -54,7 +54,7 @@ use openraft::RaftState;
 use openraft::async_runtime::WatchReceiver;
 use openraft::metrics::RaftDataMetrics;
 use openraft::type_config::alias::WatchReceiverOf;
-use rusd_network::{LastSeen, PeerLinks, Raft, Timeouts};
+use rusd_network::{PeerLinks, Raft, Timeouts};
 use rusd_storage::command::MemberRole;
 use rusd_storage::raft::types::TypeConfig;
 use rusd_storage::raft::{SingleMemberTracker, StateMachine, VoteCell, Voters, run_blocking};
@@ -82,12 +82,6 @@ pub struct Consensus {
     leader_changes: AtomicU64,
     has_led: AtomicBool,
     failed: watch::Sender<Option<String>>,
-    /// The term at startup. A member never resumes leadership of a term from before a restart.
-    first_term: u64,
-    /// A term whose leader has transferred leadership or died, so leader stickiness does not apply.
-    released_term: AtomicU64,
-    /// When this member last won an election.
-    elected: LastSeen,
     pre_vote: bool,
     stop: CancellationToken,
 }

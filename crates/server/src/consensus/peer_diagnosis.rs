@@ -109,8 +109,7 @@ pub fn needs_all_voters(server: &Server) -> bool {
         || (server.config.join_existing && links.roster.standing() != Standing::Joined);
     // The longest pause between two campaigns.
     let period = links.timeouts.election * 2 + links.timeouts.round_trip;
-    server.consensus.status().leader == 0
-        && (is_new || links.contact.unjoined_vote.is_within(period))
+    server.consensus.status().leader == 0 && (is_new || links.unjoined_vote.is_within(period))
 }
 
 /// Probes each URL and describes the result.

@@ -11,7 +11,7 @@ use openraft::async_runtime::WatchReceiver;
 use openraft::errors::{InitializeError, RaftError};
 use rusd_config::Config;
 use rusd_identity::Identity;
-use rusd_network::{LastSeen, NetworkFactory, PeerLinks, Raft, Timeouts};
+use rusd_network::{NetworkFactory, PeerLinks, Raft, Timeouts};
 use rusd_storage::raft::types::Node;
 use rusd_storage::raft::{LogStore, StateMachine};
 use std::collections::BTreeMap;
@@ -51,7 +51,6 @@ fn raft_config(config: &Config, timeouts: Timeouts) -> Result<openraft::Config, 
         state_machine_channel_size: Some(16_384),
         enable_tick: false,
         enable_elect: false,
-        enable_pre_vote: Some(config.pre_vote),
         // Linearizable reads rely on it, see requests/read.rs.
         enable_leader_restore: Some(false),
         snapshot_policy: SnapshotPolicy::Never,
@@ -92,7 +91,6 @@ impl Consensus {
     ) -> Result<Arc<Self>, StartError> {
         let raft_config = raft_config(config, links.timeouts)?;
         let (vote, sole) = (log_store.vote_cell(), log_store.sole_member());
-        let first_term = vote.get().map_or(0, |vote| vote.leader_id.term);
         let raft = Raft::new(
             identity.member_id,
             Arc::new(raft_config),
@@ -125,9 +123,6 @@ impl Consensus {
             leader_changes: AtomicU64::new(0),
             has_led: AtomicBool::new(false),
             failed: watch::Sender::new(None),
-            first_term,
-            released_term: AtomicU64::new(0),
-            elected: LastSeen::default(),
             pre_vote: config.pre_vote,
             stop: CancellationToken::new(),
         });

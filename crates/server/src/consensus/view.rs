@@ -98,8 +98,7 @@ impl Consensus {
                 // After a restart a member briefly reports its former leader without having heard
                 // from it. That must not count, because peers use it for fencing.
                 let serves = leader == self.member_id
-                    || (leader != 0
-                        && self.links.contact.leader.is_within(self.timeouts().election));
+                    || (leader != 0 && self.links.leader_heard.is_within(self.timeouts().election));
                 self.links.is_serving.store(serves, Ordering::Relaxed);
                 self.leader_cache.live_leader.store(leader, Ordering::Release);
                 if self.believed_leader() != leader {
@@ -123,7 +122,7 @@ impl Consensus {
             let is_single_voter = self.view.borrow().single_voter;
             is_single_voter || self.has_quorum_within(period)
         } else {
-            leader != 0 && self.links.contact.leader.is_within(period)
+            leader != 0 && self.links.leader_heard.is_within(period)
         };
         if lasts { tick::INTERVAL } else { timeouts.heartbeat }
     }
@@ -152,13 +151,13 @@ impl Consensus {
 
     /// Whether there is a leader, or one has been heard so recently that it may be handing over.
     pub fn expects_leader(&self) -> bool {
-        self.status().leader != 0 || self.links.contact.leader.is_within(self.timeouts().election)
+        self.status().leader != 0 || self.links.leader_heard.is_within(self.timeouts().election)
     }
 
     /// Whether, since startup, this member has heard from a leader or been acknowledged as one by a
     /// quorum.
     pub fn had_a_leader(&self) -> bool {
-        self.links.contact.leader.at().is_some() || self.has_led.load(Ordering::Relaxed)
+        self.links.leader_heard.at().is_some() || self.has_led.load(Ordering::Relaxed)
     }
 
     /// Waits until this member [is the leader](Self::is_leader).
@@ -186,7 +185,7 @@ impl Consensus {
             self.has_led.fetch_or(is_leader, Ordering::Relaxed);
             return is_leader;
         }
-        self.links.contact.leader.is_within(election) || view.since.elapsed() < election
+        self.links.leader_heard.is_within(election) || view.since.elapsed() < election
     }
 
     /// The leader according to openraft, to which proposals are sent; 0 if there is none.

@@ -213,7 +213,6 @@ pub fn run(server: &Server, known: Vec<InitialMember>) -> BoxFuture<'_, ()> {
             Driver { config, identity, state, engine, consensus, liveness, repair, shared };
         tokio::join!(
             driver.run(|is_beyond_doubt| server.propose.allow_deltas(is_beyond_doubt)),
-            give_up_leadership(server),
             copy_member_list(&driver, &known),
         );
     })
@@ -374,27 +373,6 @@ async fn correct_segment(path: Option<&Path>) -> Event {
     };
     tracing::warn!(path = %path.display(), bits, "no peer has delivered an intact copy; corrected flipped bits from the checksums");
     Event::Done
-}
-
-/// A damaged member may win an election, because its log may be the only complete one. It hands
-/// over as soon as a healthy member has caught up.
-async fn give_up_leadership(server: &Server) {
-    let mut condition = server.repair.watch();
-    while condition.wait_for(|now| !now.is_serving()).await.is_ok() {
-        let transfer = server.members.leader_transfer();
-        if server.consensus.is_leader()
-            && let Some(to) = transfer.healthy_successor()
-            && let survey = survey::Survey::take(server.consensus.links(), &[to], 0).await
-            && survey.response(to).is_some_and(|it| !it.is_damaged && !it.disk_is_slow)
-        {
-            let timeouts = server.consensus.timeouts();
-            match transfer.to(to, timeouts.election, timeouts.stall).await {
-                Ok(()) => tracing::info!(to = format!("{to:x}"), "transferred leadership"),
-                Err(error) => tracing::warn!(%error, "leader transfer failed"),
-            }
-        }
-        tick::next().await;
-    }
 }
 
 /// Keeps a copy of the member list outside the store, by which a damaged member finds its peers.

@@ -14,6 +14,7 @@
 //! The client logs in before each stream and after each invalid token, which takes one turn. So a
 //! standby that always refused alike could get the same turn for ever. The test below shows that.
 
+use super::prechecks::MayLackVoter;
 use super::redirect::RESET_DELAY;
 use super::{Middleware, ResponseBody, ResponseFuture};
 use crate::grpc::find_header;
@@ -42,10 +43,6 @@ const CONNECT_DELAY: Duration = Duration::from_millis(400);
 const AUTHENTICATE: &str = "/etcdserverpb.Auth/Authenticate";
 
 type Outcome = Result<Response<ResponseBody>, h2::Error>;
-
-/// Marks a request that a standby serves as a voter would. `standby/stand_in.rs` says why.
-#[derive(Clone, Copy)]
-pub(super) struct MayLackVoter;
 
 /// The library of a client, by which it is known what it repeats.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -67,7 +67,7 @@ impl Prechecks {
         let path = request.uri().path();
         let role = consensus.role();
         // This comes first, because clients repeat a write only after this error.
-        let stands_in = || request.extensions().get::<super::detour::MayLackVoter>().is_some();
+        let stands_in = || request.extensions().get::<MayLackVoter>().is_some();
         if role == MemberRole::Standby && !serves_as_standby(path) && !stands_in() {
             return Err(Error::NotForLearner.into());
         }
@@ -124,6 +124,10 @@ impl Prechecks {
         verdict::stopped(&self.server).map_or(Ok(()), |verdict| Err(Error::CanaryStopped(verdict)))
     }
 }
+
+/// Marks a request that a standby serves as a voter would. `standby/stand_in.rs` says why.
+#[derive(Clone, Copy)]
+pub(super) struct MayLackVoter;
 
 /// The methods that show a canary's verdict, even after it has stopped serving.
 fn is_diagnostic(path: &str) -> bool {
