@@ -30,6 +30,7 @@ pub async fn run(consensus: Arc<Consensus>, early: bool, delay: Duration) {
         match elections.step(Event::Timer(facts)) {
             None => {}
             Some(Action::Ask { voters, lead }) => {
+                consensus.learn_urls().await;
                 let request = VoteRequest::new(candidacy, last_log_id);
                 requests
                     .extend(voters.into_iter().map(|id| consensus.ask(id, request.clone(), lead)));
@@ -71,6 +72,14 @@ impl Consensus {
             (facts, state.log_ids.last().copied())
         })
         .await
+    }
+
+    /// A voter may be known only from an entry that is not applied yet.
+    async fn learn_urls(&self) {
+        let membership = self.read_state(|state| state.membership_state.effective().clone()).await;
+        for (id, node) in membership.iter().flat_map(|membership| membership.nodes()) {
+            self.links.table.add_if_missing(*id, &node.peer_urls);
+        }
     }
 
     /// Asks one voter for its pre-vote.
