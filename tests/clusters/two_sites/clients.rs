@@ -178,29 +178,57 @@ async fn a_watch_from_before_a_switch_still_requires_a_leader() {
     assert_eq!(end.message(), "etcdserver: no leader");
 }
 
+/// One connection that presents itself as the Go client's. tonic would add its own name.
+struct GoConnection(h2::client::SendRequest<bytes::Bytes>, String);
+
+impl GoConnection {
+    async fn open(url: &str) -> Self {
+        let stream = tokio::net::TcpStream::connect(url.trim_start_matches("http://")).await;
+        let (sender, connection) =
+            h2::client::handshake(stream.expect("it listens")).await.expect("HTTP/2");
+        tokio::spawn(connection);
+        Self(sender, format!("{url}/etcdserverpb.KV/Put"))
+    }
+
+    /// Puts `k`, and returns the error if there is one.
+    async fn put(&mut self, value: &'static str) -> Option<String> {
+        let put = rusd::pb::etcdserverpb::PutRequest {
+            key: "k".into(),
+            value: value.into(),
+            ..Default::default()
+        };
+        let message = prost::Message::encode_to_vec(&put);
+        let head = http::Request::post(&self.1).header("content-type", "application/grpc");
+        let head = head.header("user-agent", "grpc-go/1.70.0").body(()).expect("a request");
+        let (response, mut body) = self.0.send_request(head, false).expect("it is open");
+        let framed = [&[0, 0, 0, 0, message.len() as u8], &message[..]].concat();
+        let _ = body.send_data(framed.into(), true);
+        let status = tonic::Status::from_header_map(response.await.expect("a response").headers());
+        status.map(|status| status.message().to_owned())
+    }
+}
+
 /// The Go client may need minutes to dial the returned member again.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_former_voter_forwards_the_writes_of_a_client_that_has_missed_the_new_one() {
     let mut sites = Sites::start(1, &[]).await;
     let url = sites.cluster.members[0].client_url();
-    let endpoint = tonic::transport::Endpoint::from_shared(url).expect("a URL");
-    let endpoint = endpoint.user_agent("grpc-go/1").expect("a header");
     let losses = |sites: &Sites| sites.cluster.log(0).matches("peer became inactive").count();
     let before = losses(&sites);
     sites.cluster.kill(1);
     eventually("the loss", || async { (losses(&sites) > before).then_some(()) }).await;
-    let early = Client::over(endpoint.connect_lazy());
-    retry("a put", || early.put("k", "before")).await;
+    let mut early = GoConnection::open(&url).await;
+    assert_eq!(early.put("before").await, None);
     sites.cluster.start(1);
     sites.replicate("returned", [1]).await;
     sites.set_role(1, false).await;
     sites.set_role(0, true).await;
     eventually("a refusal", || async {
-        let refusal = Client::over(endpoint.connect_lazy()).put("k", "late").await.err();
-        refusal.filter(|it| it.message().ends_with("not supported for learner"))
+        let refusal = GoConnection::open(&url).await.put("late").await;
+        refusal.filter(|it| it.ends_with("not supported for learner"))
     })
     .await;
-    early.put("k", "forwarded").await.expect("the former voter stands in");
+    assert_eq!(early.put("forwarded").await, None);
     assert_eq!(sites.client(1).get("k").await.expect("a read"), Some(b"forwarded".to_vec()));
 }
 

@@ -10,7 +10,7 @@ use super::second_cluster;
 use crate::cluster::{Cluster, client_url, host, name};
 use crate::episodes::{Demand, beside};
 use crate::operator::{self, TOOL_HOSTS};
-use crate::requests::{REQUEST_TIMEOUT, RETRY_DELAY, request, until_ok, until_ok_at};
+use crate::requests::{REQUEST_TIMEOUT, RETRY_DELAY, request, revision_at, until_ok, until_ok_at};
 use crate::{checks, security};
 use rusd::pb::etcdserverpb as pb;
 use rusd::pb::mvccpb::KeyValue;
@@ -40,7 +40,9 @@ struct Copy<'a> {
 }
 
 pub async fn run(cluster: &Cluster) {
-    let end_gap = cluster.history.allow_gap(cluster.history.newest()..=i64::MAX);
+    // After a restore without a bump, an earlier era may have seen higher revisions.
+    let revision = revision_at(cluster.pick(&cluster.voters())).await;
+    let end_gap = cluster.history.allow_gap(revision..=i64::MAX);
     copy(cluster).await;
     // The next copy begins with an empty target.
     let (key, range_end) = (RANGE.0.into(), RANGE.1.into());

@@ -69,8 +69,14 @@ pub async fn run(cluster: &Cluster) {
     let stranded = Vec::from_iter(cluster.memory.stranded.borrow().keys().copied());
     stranded.into_iter().for_each(|seat| empty(cluster, seat));
     let late = (voters.len() > 2 && wiped.is_empty() && cluster.chance(0.3)).then(|| voters[2]);
+    // An older format prevents the clock's bump. If it went away while one member has yet to serve,
+    // that member would add the bump late. That is safe, but an era has only one beginning here.
+    let formats = cluster.formats.get();
+    let place = cluster.between(0..formats.len());
+    cluster.formats.set(&formats[place..=place]);
     restore_all(cluster, &voters, flags, late).await;
     conclude_era(cluster).await;
+    cluster.formats.set(formats);
 }
 
 async fn save(cluster: &Cluster) -> Snapshot {
