@@ -178,6 +178,19 @@ async fn a_damaged_leader_leaves_service_but_keeps_the_quorum() {
     assert_eq!(alarms(&cluster.client(1)).await, Some(Vec::new()));
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn a_leader_that_shuts_down_does_not_choose_a_damaged_voter() {
+    let mut cluster = filled(2, &["--rusd-repair=off"]).await;
+    cluster.make_leader(0).await;
+    flip(&cluster, 1, 3, 1).await;
+    let _damaged = cluster.client(1).get(key(3)).await;
+    wait_for_condition(&cluster, 1, "unrepaired").await;
+    let failures = |cluster: &Cluster| cluster.log(0).matches("leader transfer failed").count();
+    let before = failures(&cluster);
+    cluster.terminate(0).await;
+    assert!(failures(&cluster) > before, "{}", cluster.log(0));
+}
+
 /// `etcdctl` uses etcd's Go client. gRPC repeats a small write, and the client a large one.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_client_with_all_endpoints_loses_no_write_to_a_damaged_member() {

@@ -48,6 +48,8 @@ pub struct Seat {
     /// How many processes it has had.
     pub starts: Cell<usize>,
     started_at: Cell<Option<Instant>>,
+    /// Whether its process was paused before it may have had a handler for signals.
+    was_paused_early: Cell<bool>,
     /// How often its connections were reset.
     pub resets: Cell<usize>,
     /// Its present process has met a fault that allows it to exit.
@@ -65,6 +67,17 @@ pub struct Seat {
     pub bootstrap_flags: RefCell<Vec<String>>,
     /// The election timeout of its latest process.
     pub election_timeout: Cell<Duration>,
+}
+
+impl Seat {
+    fn has_just_begun(&self) -> bool {
+        self.started_at.get().is_some_and(|at| at.elapsed() < SUPERVISION_INTERVAL)
+    }
+
+    pub fn note_pause(&self) {
+        self.is_paused.set(true);
+        self.was_paused_early.set(self.was_paused_early.get() || self.has_just_begun());
+    }
 }
 
 pub struct Cluster {
@@ -347,6 +360,7 @@ impl Cluster {
         state.is_running.set(true);
         state.started_at.set(Some(Instant::now()));
         state.is_paused.set(false);
+        state.was_paused_early.set(false);
         state.is_asleep.set(false);
         state.starts.set(state.starts.get() + 1);
         state.may_exit.set(is_fatal(state.disk.get()));
@@ -406,7 +420,7 @@ impl Cluster {
     /// has no handler for the signal yet, so it dies as if it were killed.
     pub fn terminate(&self, seat: usize) {
         let state = &self.seats[seat];
-        if state.started_at.get().is_some_and(|at| at.elapsed() < SUPERVISION_INTERVAL) {
+        if state.has_just_begun() || state.was_paused_early.get() {
             self.stop(seat, Command::Kill);
             return self.restart(seat);
         }

@@ -226,7 +226,7 @@ fn set_store_fault_rate(cluster: &Cluster, rate: f64) {
 
 /// Pauses a process until [`heal`].
 pub fn pause(cluster: &Cluster, seat: usize) {
-    cluster.seats[seat].is_paused.set(true);
+    cluster.seats[seat].note_pause();
     cluster.execute(Command::Pause(host(seat), true));
 }
 
