@@ -270,6 +270,22 @@ async fn a_member_with_a_shorter_log_does_not_outrun_the_others_terms() {
     assert_eq!(client(&cluster, 0).get("k").await.expect("a read"), Some(b"v".to_vec()));
 }
 
+/// The followers are a quorum. The timeout is so long that no handover can end the wait.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_commit_does_not_wait_for_a_sync_that_it_does_not_need() {
+    let mut cluster = Cluster::prepare(3, &["--election-timeout=50000"]);
+    let Some(disk) = faulty(&mut cluster, 0) else { return };
+    cluster.start_all();
+    cluster.wait_all().await;
+    cluster.make_leader(0).await;
+    wait_equal(&cluster, &[0, 1, 2]).await;
+    disk.stall();
+    for value in ["first", "second"] {
+        client(&cluster, 0).put("k", value).await.expect("the followers have synced it");
+    }
+    disk.resume();
+}
+
 /// The leader's disk hangs, so with two members nothing commits, and the forwarded batches are
 /// still waiting for their results when consensus stops.
 #[tokio::test(flavor = "multi_thread")]

@@ -326,8 +326,9 @@ impl Writer {
         }
         let begun = Instant::now();
         self.shared.metrics.syncing();
-        let written =
-            journal.write(*self.shared.committed.lock(), self.shared.options.without_sync);
+        // The lock must not be held during the sync, because Raft takes it for each commit.
+        let committed = *self.shared.committed.lock();
+        let written = journal.write(committed, self.shared.options.without_sync);
         self.shared.metrics.fdatasynced(begun.elapsed());
         match written {
             Ok(record) => {
