@@ -43,7 +43,7 @@ kubelet         night alone  binary docs/statefulsets.md under a real kubelet
 soak            night alone  binary a small Kubernetes for an hour, in 1 GB of memory
 fuzz-parsers    night alone  source each parser that faces a network, guided by coverage, for MINUTES in all
 crash-sweep     night alone  source each crash point and flipped bit of small stores; PART=3/20 chooses a part
-model           night alone  source the models of membership and repair, with one more fault
+model           night alone  source the models of membership and repair, with one more fault, and more runs of elections
 planted-bugs    night alone  source the simulation must find each bug that a patch plants
 outside-crate   night shared source a crate outside the workspace embeds a cluster
 macos           night shared source a type check for macOS
@@ -217,7 +217,8 @@ run_crash_sweep() { RUSD_SWEEP=full RUSD_PART=${PART:-$((EPOCHSECONDS / 86400 % 
 build_model() { cargo_test --no-run; }
 run_model() {
     export MODEL_EVENTS=${EVENTS:-1}
-    run_all "cargo_test --test model -- --nocapture" "cargo_test --lib repair::model -- --nocapture"
+    run_all "cargo_test --test model -- --nocapture" "cargo_test --lib repair::model -- --nocapture" \
+        "MODEL_SEEDS=20000 cargo_test --lib election::model"
 }
 
 build_planted_bugs() { make sim SEEDS=0 && scripts/planted-bugs.sh --build; }

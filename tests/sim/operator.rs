@@ -126,7 +126,10 @@ impl<'a> Task<'a> {
             }
         }
         let (endpoints, interruptions) = (endpoints.to_vec(), cluster.pick(&[0, 0, 1, 3]));
-        let faults_at_start = (!cluster.pairs.has_faults()).then(|| cluster.pairs.fault_count());
+        let abandoned_at = cluster.memory.abandoned_at.get();
+        let is_calm = !cluster.pairs.has_faults()
+            && abandoned_at.is_none_or(|at| at.elapsed() > crate::requests::REQUEST_TIMEOUT);
+        let faults_at_start = is_calm.then(|| cluster.pairs.fault_count());
         let (seat, consents) = (None, Vec::new());
         Self { cluster, words, endpoints, seat, consents, interruptions, faults_at_start }
     }
@@ -155,7 +158,7 @@ impl<'a> Task<'a> {
                 outcome = command => return Some(self.consent(outcome)),
                 () = delay => println!("FAULT the command is interrupted"),
             }
-            self.faults_at_start = None;
+            self.abandon();
             return None;
         }
         let (faults, before) = (cluster.pairs.fault_count(), roles(cluster).await);
@@ -178,9 +181,14 @@ impl<'a> Task<'a> {
         }
         // A request that has timed out may still take effect.
         if outcome.output.contains("context deadline exceeded") {
-            self.faults_at_start = None;
+            self.abandon();
         }
         Some(self.consent(outcome))
+    }
+
+    fn abandon(&mut self) {
+        self.faults_at_start = None;
+        self.cluster.memory.abandoned_at.set(Some(std::time::Instant::now()));
     }
 
     fn consent(&mut self, outcome: Outcome) -> Outcome {
