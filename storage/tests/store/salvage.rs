@@ -111,7 +111,16 @@ async fn one_flipped_bit_in_each_segment_of_the_only_copy_loses_nothing() {
 
 #[tokio::test]
 async fn slow_no_outdated_value_passes_for_current_and_no_loss_is_silent() {
-    let seed = rusd_testkit::seed();
+    salvage_after_random_damage(rusd_testkit::seed()).await;
+}
+
+/// With this seed, the damage begins within the header of a frame that holds a live value.
+#[tokio::test]
+async fn slow_a_garbled_header_does_not_make_a_live_key_look_deleted() {
+    salvage_after_random_damage(4_280_454_609).await;
+}
+
+async fn salvage_after_random_damage(seed: u64) {
     let mut random = StdRng::seed_from_u64(seed);
     let members = [member(seed, 0).await, member(seed, 1).await, member(seed, 2).await];
     let expected = &members[0].1;

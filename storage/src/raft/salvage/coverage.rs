@@ -66,12 +66,14 @@ impl Coverage {
         let live = remains.frames.iter().filter(|frame| frame.is_live);
         let live: Vec<Span> = live.map(|frame| frame.span()).collect();
         // A damaged header is believed if its indexes and its revisions point to the same gap.
+        // Two garbled numbers are both huge, so that gap must not lie far beyond the state.
         let fits = |lost: &Span| {
             let is_before = |one: &Span, other: &Span| {
                 one.last.index < other.first.index
                     && (one.last_revision < other.first_revision || other.last_revision == 0)
             };
             lost.first_revision > 0
+                && lost.first.index <= applied.saturating_add(1)
                 && live.iter().all(|span| is_before(span, lost) || is_before(lost, span))
         };
         let located: Option<Vec<Span>> = lost.iter().map(|span| span.filter(fits)).collect();
