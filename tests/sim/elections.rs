@@ -36,13 +36,15 @@ pub async fn check(cluster: &Cluster) {
     if is_steady && cluster.chance(0.4) {
         idle(cluster).await;
     }
+    // A power cut leaves dead connections, which may swallow a vote. So no transfer follows one.
+    if let Some(slow) = world.slow_transfer {
+        return transfer(cluster, slow).await;
+    }
     let voters = cluster.voters();
     if is_steady && voters.len() >= 3 && world.is_fast(&voters) && !cluster.has_former_members() {
         failover(cluster).await;
     }
-    if let Some(slow) = world.slow_transfer {
-        transfer(cluster, slow).await;
-    } else if world.faults.contains(&Fault::Firewall) {
+    if world.faults.contains(&Fault::Firewall) {
         one_way_links(cluster).await;
     }
 }

@@ -62,6 +62,7 @@ pub async fn run(cluster: &Cluster) {
     println!("FAULT {damage:?} at {}", name(seat));
     let is_of_data = !matches!(damage, FlippedBitsBetweenPeers | Disk(DiskFault::Hung));
     cluster.seats[seat].is_in_transition.set(is_of_data);
+    cluster.memory.has_damage.set(is_of_data);
     inject(cluster, seat, damage);
     if is_quiet {
         let watchers = cluster.voters().into_iter().map(|seat| check_health(cluster, seat));
@@ -95,6 +96,7 @@ pub async fn run(cluster: &Cluster) {
         checks::recovery(cluster).await;
     }
     cluster.seats[seat].is_in_transition.set(false);
+    cluster.memory.has_damage.set(false);
     flags.borrow_mut().pop();
 }
 

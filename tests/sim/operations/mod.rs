@@ -89,6 +89,8 @@ pub const ALL: &[(Operation, u32)] = &[
 pub struct Memory {
     /// The fault that the next episode beside an operation begins with.
     pub first_fault: Cell<Option<Fault>>,
+    /// Whether a member has damaged data. It may replace itself at any moment.
+    pub has_damage: Cell<bool>,
     /// When a command was last interrupted or timed out. Its change may still be on its way.
     pub abandoned_at: Cell<Option<std::time::Instant>>,
     /// The members that an earlier incarnation has left behind, with their data.
