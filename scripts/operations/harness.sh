@@ -63,7 +63,7 @@ create_hosts() { # create_hosts RUSD
     mkdir "$WORK/bin"
     ln -s "$(realpath "$1")" "$WORK/bin/rusd"
     ln -s rusd "$WORK/bin/etcdctl"
-    for name in bash cat cp curl date diff env grep install ln mkdir mv rm sed sh sleep tail tee touch wc; do
+    for name in bash cat cp curl date diff env grep head install ln ls mkdir mv rm sed sh sleep tail tee touch wc; do
         ln -s "$(type -P "$name")" "$WORK/bin/$name"
     done
     for name in apt chown dpkg-deb hostname journalctl scp sudo systemctl systemd-run; do
