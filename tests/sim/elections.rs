@@ -15,6 +15,8 @@ use std::time::{Duration, Instant};
 const STATUS_TIMEOUT: Duration = Duration::from_secs(1);
 /// For how many election timeouts the cluster stays idle.
 const IDLE_TIMEOUTS: u32 = 4;
+/// After this time without writes, no healthy disk has work left.
+const SETTLING_TIME: Duration = Duration::from_secs(3);
 
 /// Whose disks are slow during the transfer.
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -115,6 +117,9 @@ async fn failover(cluster: &Cluster) {
 
 async fn transfer(cluster: &Cluster, slow: SlowDisks) {
     let world = &cluster.world;
+    // The last writes and their log purge must reach the disks first. Each of their syncs would
+    // delay the target's vote, and a transfer rightly gives up after a while.
+    tokio::time::sleep(SETTLING_TIME).await;
     let Some(leader) = cluster.leader().await else { return };
     let mut followers = cluster.voters();
     followers.retain(|seat| *seat != leader);
