@@ -127,6 +127,8 @@ pub struct PeerLinks {
     pub conflicts: Conflicts,
     /// Whether this member has a leader.
     pub is_serving: AtomicBool,
+    /// Whether this member's state differs from the majority's, so that it must send no snapshot.
+    pub has_diverged: AtomicBool,
     /// The voters of openraft's effective membership. Set once that has started.
     pub voters: OnceLock<Box<dyn Fn() -> Vec<u64> + Send + Sync>>,
     /// Set when this member is fenced.
@@ -184,6 +186,7 @@ impl PeerLinks {
             rejections: watch::Sender::default(),
             conflicts: Conflicts::default(),
             is_serving: AtomicBool::new(false),
+            has_diverged: AtomicBool::new(false),
             voters: OnceLock::new(),
             fenced: Fenced::default(),
             timeouts,

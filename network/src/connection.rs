@@ -279,6 +279,14 @@ impl RaftNetworkV2<TypeConfig> for Connection {
         let unreachable = |reason: String| {
             StreamingError::Unreachable(Unreachable::new(&AnyError::error(reason)))
         };
+        // A member that differs keeps its vote, so it can win an election. Its log is right, but
+        // copies of its state could become the majority.
+        if self.links.has_diverged.load(Relaxed) {
+            let reason = "this leader sends no snapshot, because its data differs from the \
+                majority's; the peer waits for another leader";
+            tracing::warn!(remote_peer_id = format!("{:x}", self.target), "{reason}");
+            return Err(unreachable(reason.into()));
+        }
         let client = self
             .links
             .client(self.target, self.purpose)

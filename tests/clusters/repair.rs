@@ -296,6 +296,38 @@ async fn a_diverged_member_keeps_its_state_and_its_vote_until_a_person_decides()
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_diverged_leader_sends_its_state_to_nobody() {
+    let flags = ["--corrupt-check-time=300ms", "--snapshot-catchup-entries=1"];
+    let (mut cluster, _) = altered_cluster(&flags).await;
+    cluster.members[1].flags.push("--snapshot-count=5".into());
+    cluster.start(1);
+    wait_for_condition(&cluster, 1, "diverged").await;
+    cluster.kill(2);
+    let purges = |cluster: &Cluster| cluster.log(1).matches("compacted Raft logs").count();
+    let before = purges(&cluster);
+    // The second purge from now is beyond the end of the stopped member's log.
+    eventually("two purges", || async {
+        cluster.client(0).put("new", "v").await.ok()?;
+        (purges(&cluster) >= before + 2).then_some(())
+    })
+    .await;
+
+    // Only the diverged member has a complete log now.
+    cluster.kill(0);
+    cluster.start(2);
+    let has_sent = eventually("the leader's decision", || async {
+        let log = cluster.log(1);
+        let has_sent = log.contains("sent database snapshot");
+        (has_sent || log.contains("sends no snapshot")).then_some(has_sent)
+    })
+    .await;
+    assert!(!has_sent, "the wrong state was copied");
+    cluster.start(0);
+    let read = retry("a read", || async { cluster.client(2).get("k0").await }).await;
+    assert_eq!(read.as_deref(), Some(&b"right"[..]));
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_copy_of_a_diverged_member_does_not_destroy_the_intact_one() {
     let (mut cluster, _) = altered_cluster(&["--corrupt-check-time=300ms"]).await;
     cluster.terminate(2).await;

@@ -75,6 +75,8 @@ impl Driver<'_> {
             // Clients must leave before anything slow happens, such as saving the record.
             allow_deltas(state.task.is_none());
             self.repair.refuses_snapshots.store(state.refuses_snapshots(), Ordering::SeqCst);
+            let has_diverged = state.trust == Trust::Diverged;
+            self.consensus.links().has_diverged.store(has_diverged, Ordering::SeqCst);
             self.repair.condition.send_if_modified(|it| {
                 std::mem::replace(it, state.condition()) != state.condition()
             });
