@@ -9,6 +9,10 @@ use std::collections::{BTreeMap, BTreeSet};
 const COMMAND_SEEDS_MIN: usize = 150;
 /// The same for the rare paths, the pairs, the flags and the commands.
 const FULL_SEEDS_MIN: usize = 1000;
+/// A long batch says after each this many seeds which pairs it still lacks.
+const PROGRESS_SEEDS: usize = 100;
+/// How many of them it names.
+const PROGRESS_PAIRS_MAX: usize = 40;
 /// How the scenario's lines for an injected fault or an operation begin.
 const INJECTIONS: [&str; 2] = [" -- FAULT ", " -- OPERATION "];
 /// The flags and commands that seeds use, and those that they do not. `tests/tidy` reads it too.
@@ -110,6 +114,16 @@ impl Coverage {
         count(&mut self.commands, applied.iter().copied().collect());
         count(&mut self.pairs, listed(PAIRS_LINE));
         count(&mut self.usage, listed(USAGE_LINE));
+    }
+
+    /// Prints the missing pairs now and then, so that an interrupted batch has a result too.
+    pub fn print_progress(&self, has_previous_release: bool) {
+        if self.seeds.is_multiple_of(PROGRESS_SEEDS) {
+            let mut missing = pairs::required(has_previous_release);
+            missing.retain(|pair| !self.pairs.contains_key(pair));
+            let named = Vec::from_iter(missing.iter().take(PROGRESS_PAIRS_MAX));
+            println!("after {} seeds, {} pairs are missing: {named:?}", self.seeds, missing.len());
+        }
     }
 
     /// Prints the counts. Returns whether a batch of this size has reached enough.

@@ -94,6 +94,7 @@ fn batch(seeds: impl Iterator<Item = u64> + Send, time: Duration, replays: bool)
             totals.simulated_secs += trace.duration / SECOND;
             totals.failed.extend(failure.map(|_| seed));
             totals.coverage.add(&trace.timeline, &applied);
+            totals.coverage.print_progress(former().is_some());
         }
     };
     std::thread::scope(|scope| {
