@@ -4,7 +4,7 @@
 //! |---|---|---|---|
 //! | others are kept out by | the origin | an entry with a new id | the same entry |
 //! | the backup's fingerprints | do not exist | are dropped by that entry | the same |
-//! | the revision rises by | `skip_to` | nothing, as in etcd | `skip_to` |
+//! | the revision rises by | `add_clock` | nothing, as in etcd | `skip_to` |
 //!
 //! What a process has heard from the old leader is valid only in that leader's incarnation
 //! (`continuous/status.rs`).
@@ -54,12 +54,12 @@ pub fn unfinished_restore(server: &Server) -> Option<ClockedRestore> {
 /// Adds the clock to the revision of a restored cluster. Its hosts could not agree on a time, so
 /// that happens in the log. The member must have caught up.
 pub async fn finish_restore(server: &Server) {
-    // If the others did it too, the first clients would meet a second compaction.
+    // One raise is enough, so the others wait for the leader.
     let leaders_turn = Instant::now() + server.consensus.timeouts().stall;
     let Some(restore @ ClockedRestore { start, .. }) = unfinished_restore(server) else { return };
     while server.state.store().compact_revision() <= start {
         if server.consensus.is_leader() || Instant::now() >= leaders_turn {
-            match propose(server, skip_to(restore.first_revision(clock()))).await {
+            match add_clock(server, restore).await {
                 Ok(()) => break,
                 Err(error @ (Error::NotCapable | Error::Rejected(_) | Error::Stopped)) => {
                     return tracing::warn!(
@@ -78,17 +78,21 @@ pub async fn finish_restore(server: &Server) {
     tracing::info!(revision, "the restored cluster has skipped to its first revision");
 }
 
-async fn propose(server: &Server, commands: [Command; 2]) -> Result<(), Error> {
+/// A proposal can arrive late, for example from a leader that was paused, while another member has
+/// finished and serves. Its raise then only skips revisions. Its compaction would take the clients'
+/// history, so every member compacts at the same revision, that of the first raise.
+async fn add_clock(server: &Server, restore: ClockedRestore) -> Result<(), Error> {
     // A member that keeps an older storage format cannot add the clock, and may be serving by now.
     if !server.state.all_members(|it| !(1..RAISES_SINCE).contains(&it.protocol_version)) {
         return Err(Error::NotCapable);
     }
-    for command in commands {
-        match server.propose.submit_idempotent(command, &Principal::member_for_keys()).await {
-            // Another member has gone further.
-            Ok(_) | Err(Error::Rejected(Rejection::Compacted)) => {}
-            Err(error) => return Err(error),
-        }
+    let (propose, actor) = (&server.propose, Principal::member_for_keys());
+    let raise = RaiseRevision { revision: restore.first_revision(clock()) };
+    propose.submit_idempotent(Command::RaiseRevision(raise), &actor).await?;
+    let revision = server.state.store().first_raise_after(restore.start).unwrap_or(restore.start);
+    match propose.submit_idempotent(Command::Compact(Compact { revision }), &actor).await {
+        // Another member has done it.
+        Ok(_) | Err(Error::Rejected(Rejection::Compacted)) => Ok(()),
+        Err(error) => Err(error),
     }
-    Ok(())
 }

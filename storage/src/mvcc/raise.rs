@@ -42,6 +42,13 @@ impl Store {
         self.versions(b"", revision, 1).first().map(|(raised, _)| *raised)
     }
 
+    /// The oldest revision above `revision` that a raise has led to, and that is not compacted.
+    pub fn first_raise_after(&self, revision: i64) -> Option<i64> {
+        let newest = self.last_raise(self.revision());
+        let raises = std::iter::successors(newest, |raised| self.last_raise(raised - 1));
+        raises.take_while(|raised| *raised > revision).last()
+    }
+
     /// The revision that lies `count` revisions before the current one, without counting those
     /// that a raise has skipped. The result may be compacted, or below 1.
     ///

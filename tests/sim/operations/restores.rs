@@ -74,7 +74,11 @@ pub async fn run(cluster: &Cluster) {
     let formats = cluster.formats.get();
     let place = cluster.between(0..formats.len());
     cluster.formats.set(&formats[place..=place]);
+    // Until all hosts serve, one that was delayed may add its own clock too.
+    let end_gaps = cluster.history.allow_gap(0..=i64::MAX);
     restore_all(cluster, &voters, flags, late).await;
+    checks::recovery(cluster).await;
+    end_gaps(revision_at(voters[0]).await);
     conclude_era(cluster).await;
     cluster.formats.set(formats);
 }

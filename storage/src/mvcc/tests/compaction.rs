@@ -412,3 +412,24 @@ proptest! {
         }
     }
 }
+
+/// All hosts of a restore compact at the first raise. A late one must not find a newer revision.
+#[test]
+fn the_first_raise_stays_the_first_after_its_compaction() {
+    let mut fixture = Fixture::new(1 << 20);
+    let raise = |fixture: &mut Fixture, revision| {
+        fixture.index += 1;
+        fixture.log.begin(LogPosition { term: 1, index: fixture.index });
+        fixture.store.raise(revision);
+        fixture.log.end();
+    };
+    raise(&mut fixture, 100);
+    assert_eq!(fixture.store.first_raise_after(100), None);
+    raise(&mut fixture, 1000);
+    raise(&mut fixture, 2000);
+    assert_eq!(fixture.store.first_raise_after(100), Some(1000));
+    fixture.compact(1000);
+    fixture.work();
+    raise(&mut fixture, 3000);
+    assert_eq!(fixture.store.first_raise_after(100), Some(1000));
+}
