@@ -92,10 +92,14 @@ pub async fn recovery(cluster: &Cluster) {
 
 /// Demands service from each of these members.
 pub async fn served_by(cluster: &Cluster, seats: &[usize]) {
-    let started = Instant::now();
+    let (mut started, mut has_reset) = (Instant::now(), false);
     for &seat in seats {
         while let Err(error) = serves(cluster, seat).await {
             if started.elapsed() > cluster.world.progress_timeout() {
+                if !has_reset && reset_former_leader(cluster, seat).await {
+                    (started, has_reset) = (Instant::now(), true);
+                    continue;
+                }
                 let (name, elapsed) = (name(seat), started.elapsed());
                 cluster.violation(format!("{name} has not recovered in {elapsed:.1?}: {error}"));
             }
@@ -104,6 +108,16 @@ pub async fn served_by(cluster: &Cluster, seats: &[usize]) {
     }
     cluster.has_bootstrapped.set(true);
     println!("all members serve after {:.1?}", started.elapsed());
+}
+
+/// A leader of 0.5.0 does not close a connection that an outage has filled, so its peer at `seat`
+/// gets no entries for minutes. Returns whether there is such a leader.
+async fn reset_former_leader(cluster: &Cluster, seat: usize) -> bool {
+    let is_former = |leader: &usize| *leader != seat && cluster.seats[*leader].is_former.get();
+    let Some(leader) = cluster.leader().await.filter(is_former) else { return false };
+    println!("the connections of {}, which runs the previous release, are reset", name(leader));
+    cluster.reset_connections(leader);
+    true
 }
 
 /// Writes through a voter, or reads linearizably from a standby.
