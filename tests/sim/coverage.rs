@@ -9,10 +9,10 @@ use std::collections::{BTreeMap, BTreeSet};
 const COMMAND_SEEDS_MIN: usize = 150;
 /// The same for the rare paths, the pairs, the flags and the commands.
 const FULL_SEEDS_MIN: usize = 1000;
-/// A long batch says after each this many seeds which pairs it still lacks.
+/// A long batch says after each this many seeds what it still lacks.
 const PROGRESS_SEEDS: usize = 100;
-/// How many of them it names.
-const PROGRESS_PAIRS_MAX: usize = 40;
+/// How many of each kind it names.
+const PROGRESS_NAMES_MAX: usize = 40;
 /// How the scenario's lines for an injected fault or an operation begin.
 const INJECTIONS: [&str; 2] = [" -- FAULT ", " -- OPERATION "];
 /// The flags and commands that seeds use, and those that they do not. `tests/tidy` reads it too.
@@ -116,37 +116,47 @@ impl Coverage {
         count(&mut self.usage, listed(USAGE_LINE));
     }
 
-    /// Prints the missing pairs now and then, so that an interrupted batch has a result too.
+    /// Prints what is missing now and then, so that an interrupted batch has a result too.
     pub fn print_progress(&self, has_previous_release: bool) {
         if self.seeds.is_multiple_of(PROGRESS_SEEDS) {
-            let mut missing = pairs::required(has_previous_release);
-            missing.retain(|pair| !self.pairs.contains_key(pair));
-            let named = Vec::from_iter(missing.iter().take(PROGRESS_PAIRS_MAX));
-            println!("after {} seeds, {} pairs are missing: {named:?}", self.seeds, missing.len());
+            for (names, _) in self.missing(has_previous_release) {
+                let named = &names[..names.len().min(PROGRESS_NAMES_MAX)];
+                if !names.is_empty() {
+                    println!("after {} seeds, {} are missing: {named:?}", self.seeds, names.len());
+                }
+            }
         }
     }
 
-    /// Prints the counts. Returns whether a batch of this size has reached enough.
-    pub fn report(&self, is_focused: bool, has_previous_release: bool) -> bool {
+    /// The log commands, rare paths, pairs, and flags and commands that no seed has reached. Each
+    /// list comes with the number of seeds from which on it must be empty.
+    fn missing(&self, has_previous_release: bool) -> [(Vec<String>, usize); 4] {
         let pairs = pairs::required(has_previous_release);
         let used = USAGE
             .lines()
             .filter_map(|line| line.strip_prefix("used: "))
             .flat_map(str::split_whitespace);
-        let paths = Vec::from_iter(RARE_PATHS.iter().map(|(path, _)| *path));
-        let pairs = Vec::from_iter(pairs.iter().map(String::as_str));
-        print_counts("reached each rare path", &paths, &self.paths);
-        print_counts("show each command in their logs", &commands::all(), &self.commands);
-        self.print_pairs(&pairs);
         let demands = [
             (commands::all(), &self.commands, COMMAND_SEEDS_MIN),
-            (paths, &self.paths, FULL_SEEDS_MIN),
-            (pairs, &self.pairs, FULL_SEEDS_MIN),
+            (RARE_PATHS.iter().map(|(path, _)| *path).collect(), &self.paths, FULL_SEEDS_MIN),
+            (pairs.iter().map(String::as_str).collect(), &self.pairs, FULL_SEEDS_MIN),
             (used.collect(), &self.usage, FULL_SEEDS_MIN),
         ];
+        demands.map(|(names, counts, seeds_min)| {
+            let missing = names.into_iter().filter(|name| !counts.contains_key(*name));
+            (missing.map(String::from).collect(), seeds_min)
+        })
+    }
+
+    /// Prints the counts. Returns whether a batch of this size has reached enough.
+    pub fn report(&self, is_focused: bool, has_previous_release: bool) -> bool {
+        let paths = Vec::from_iter(RARE_PATHS.iter().map(|(path, _)| *path));
+        let pairs = pairs::required(has_previous_release);
+        print_counts("reached each rare path", &paths, &self.paths);
+        print_counts("show each command in their logs", &commands::all(), &self.commands);
+        self.print_pairs(&Vec::from_iter(pairs.iter().map(String::as_str)));
         let mut is_covered = true;
-        for (mut names, counts, seeds_min) in demands {
-            names.retain(|name| !counts.contains_key(*name));
+        for (names, seeds_min) in self.missing(has_previous_release) {
             if !names.is_empty() && !is_focused && self.seeds >= seeds_min {
                 println!("FAILED: no seed has reached {names:?}");
                 is_covered = false;
