@@ -63,6 +63,8 @@ pub struct Seat {
     /// Whether its host has the previous release installed.
     pub is_former: Cell<bool>,
     pub disk: Cell<Disk>,
+    /// A sync that began on a slow disk stays slow after the fault. It has ended by this time.
+    pub slow_sync_end: Cell<Option<Instant>>,
     /// The flags that tell it how to find its cluster.
     pub bootstrap_flags: RefCell<Vec<String>>,
     /// The election timeout of its latest process.
@@ -475,7 +477,11 @@ impl Cluster {
     pub fn set_disk(&self, seat: usize, disk: Disk) {
         self.execute(Command::Disk(host(seat), disk));
         let state = &self.seats[seat];
-        state.disk.set(disk);
+        let former_mean = state.disk.replace(disk).sync_time;
+        if former_mean > disk.sync_time {
+            let end = Instant::now() + Duration::from_nanos(former_mean) * 3 / 2;
+            state.slow_sync_end.update(|known| known.max(Some(end)));
+        }
         state.may_exit.set(state.may_exit.get() || is_fatal(disk));
     }
 

@@ -15,7 +15,7 @@ use futures::future::join_all;
 use rusd::pb::etcdserverpb::{LeaseGrantRequest, LeaseTimeToLiveRequest};
 use rusd_sim::protocol::{Command, Link};
 use rusd_testkit::linearizability::lineage::Descent;
-use std::time::{Duration, UNIX_EPOCH};
+use std::time::{Duration, Instant, UNIX_EPOCH};
 use tokio::time::sleep;
 
 /// What a restore or a promotion adds to the revision, besides the microseconds since [`EPOCH`].
@@ -119,7 +119,10 @@ fn lose(cluster: &Cluster, seats: &[usize]) {
 /// durable, so this waits until no fault can take it away.
 pub async fn durable_revision(cluster: &Cluster, seats: &[usize]) -> i64 {
     let revisions = join_all(seats.iter().map(|seat| revision_at(*seat))).await;
-    sleep(Duration::from_secs(1) + cluster.world.longest_sync() * 10).await;
+    let slow_syncs = seats.iter().filter_map(|seat| cluster.seats[*seat].slow_sync_end.get());
+    let rest = slow_syncs.max().map(|end| end.saturating_duration_since(Instant::now()));
+    sleep(rest.unwrap_or_default() + Duration::from_secs(1) + cluster.world.longest_sync() * 10)
+        .await;
     revisions.into_iter().max().expect("there is a member")
 }
 
