@@ -96,7 +96,7 @@ pub async fn served_by(cluster: &Cluster, seats: &[usize]) {
     for &seat in seats {
         while let Err(error) = serves(cluster, seat).await {
             if started.elapsed() > cluster.world.progress_timeout() {
-                if !has_reset && reset_former_leader(cluster, seat).await {
+                if !has_reset && reset_former_members(cluster, seat).await {
                     (started, has_reset) = (Instant::now(), true);
                     continue;
                 }
@@ -110,14 +110,19 @@ pub async fn served_by(cluster: &Cluster, seats: &[usize]) {
     println!("all members serve after {:.1?}", started.elapsed());
 }
 
-/// A leader of 0.5.0 does not close a connection that an outage has filled, so its peer at `seat`
-/// gets no entries for minutes. Returns whether there is such a leader.
-async fn reset_former_leader(cluster: &Cluster, seat: usize) -> bool {
-    let is_former = |leader: &usize| *leader != seat && cluster.seats[*leader].is_former.get();
-    let Some(leader) = cluster.leader().await.filter(is_former) else { return false };
-    println!("the connections of {}, which runs the previous release, are reset", name(leader));
-    cluster.reset_connections(leader);
-    true
+/// A member of 0.5.0 can keep a dead connection for minutes. As the leader it then sends no entries
+/// to `seat`, and at `seat` it forwards no writes. Returns whether one of the two runs 0.5.0.
+async fn reset_former_members(cluster: &Cluster, seat: usize) -> bool {
+    let Some(leader) = cluster.leader().await.filter(|leader| *leader != seat) else {
+        return false;
+    };
+    let mut former = vec![leader, seat];
+    former.retain(|seat| cluster.seats[*seat].is_former.get());
+    for &seat in &former {
+        println!("the connections of {}, which runs the previous release, are reset", name(seat));
+        cluster.reset_connections(seat);
+    }
+    !former.is_empty()
 }
 
 /// Writes through a voter, or reads linearizably from a standby.

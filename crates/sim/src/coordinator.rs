@@ -225,7 +225,7 @@ impl Coordinator<'_> {
                 self.network.close_all(self.now, host);
             }
             Command::PowerCut(host) => {
-                self.network.power_off(host);
+                self.network.power_off(self.now, host);
                 if self.processes.contains_key(&host) {
                     self.deliver(host, Input::PowerCut);
                     self.give_turn(host, self.now)?;

@@ -3,7 +3,7 @@
 //! Each end of a connection has a queue of segments that arrive in order. A segment that is lost is
 //! sent again with Linux's exponential backoff, until the user timeout fails the connection. So a
 //! partition is silence and never a refusal, and data may arrive long after it has healed. There is
-//! no congestion control and no keepalive.
+//! no congestion control. Keepalive sends a probe only if the other end is gone.
 
 use crate::protocol::{Host, Input, Link, MILLISECOND, NEVER, Nanos, REMOTE_HOST, SECOND};
 use crate::protocol::{SocketCall, SocketEvent, SocketId, address};
@@ -20,6 +20,7 @@ const DEFAULT_USER_TIMEOUT: Nanos = 924 * SECOND;
 
 enum Segment {
     Syn { port: u16 },
+    Probe,
     Event(SocketEvent),
 }
 
@@ -31,6 +32,8 @@ struct End {
     /// The segments on their way, each with its earliest arrival.
     queue: VecDeque<(Nanos, Segment)>,
     user_timeout: Nanos,
+    /// After how much silence it sends a probe.
+    keepalive: Option<Nanos>,
     /// Since when its segments haven't been acknowledged.
     stalled_since: Option<Nanos>,
 }
@@ -38,7 +41,7 @@ struct End {
 impl End {
     fn new(host: Host, peer: Host, is_open: bool) -> Self {
         let (queue, user_timeout) = (VecDeque::new(), DEFAULT_USER_TIMEOUT);
-        Self { host, peer, is_open, queue, user_timeout, stalled_since: None }
+        Self { host, peer, is_open, queue, user_timeout, keepalive: None, stalled_since: None }
     }
 }
 
@@ -52,6 +55,8 @@ pub struct Network {
     ends: BTreeMap<SocketId, End>,
     /// When the first segment of each queue arrives.
     arrivals: BTreeSet<(Nanos, SocketId)>,
+    /// When each end that has lost its other end sends a probe.
+    probes: BTreeSet<(Nanos, SocketId)>,
     deliveries: Vec<(Host, Input)>,
 }
 
@@ -65,6 +70,7 @@ impl Network {
             powered_off: BTreeSet::new(),
             ends: BTreeMap::new(),
             arrivals: BTreeSet::new(),
+            probes: BTreeSet::new(),
             deliveries: Vec::new(),
         }
     }
@@ -88,7 +94,7 @@ impl Network {
 
     /// When [`Self::step`] has something to do.
     pub fn next_event(&self) -> Nanos {
-        self.arrivals.first().map_or(NEVER, |(at, _)| *at)
+        first_time(&self.arrivals).min(first_time(&self.probes))
     }
 
     /// The inputs that have arrived for processes.
@@ -108,8 +114,9 @@ impl Network {
         match call {
             SocketCall::Send(event) => self.send(now, id, Segment::Event(event)),
             SocketCall::UserTimeout(timeout) => end.user_timeout = timeout,
+            SocketCall::Keepalive(idle) => end.keepalive = Some(idle),
             SocketCall::Close if matches!(end.queue.front(), Some((_, Segment::Syn { .. }))) => {
-                self.remove(id);
+                self.remove(now, id);
             }
             SocketCall::Close => {
                 end.is_open = false;
@@ -132,15 +139,15 @@ impl Network {
     pub fn reset_all(&mut self, now: Nanos, host: Host) {
         for id in self.ends_of(host) {
             let peer = self.ends[&id].peer;
-            self.fail(id, libc::ECONNRESET);
+            self.fail(now, id, libc::ECONNRESET);
             self.reject(now, id, (host, peer), libc::ECONNRESET);
         }
     }
 
     /// Makes a host forget its connections without a word to their other ends.
-    pub fn power_off(&mut self, host: Host) {
+    pub fn power_off(&mut self, now: Nanos, host: Host) {
         self.powered_off.insert(host);
-        self.ends_of(host).into_iter().for_each(|id| self.remove(id));
+        self.ends_of(host).into_iter().for_each(|id| self.remove(now, id));
     }
 
     pub fn power_on(&mut self, host: Host) {
@@ -180,8 +187,15 @@ impl Network {
         queue.push_back((arrival, segment));
     }
 
-    /// Lets the next segment arrive, or be lost.
+    /// Sends the next probe, or lets the next segment arrive or be lost.
     pub fn step(&mut self, now: Nanos) {
+        if first_time(&self.probes) < first_time(&self.arrivals) {
+            let (_, id) = self.probes.pop_first().expect("it has a time");
+            if self.ends.get(&id).is_some_and(|end| end.is_open) {
+                self.send(now, id, Segment::Probe);
+            }
+            return;
+        }
         let Some((_, id)) = self.arrivals.pop_first() else { return };
         let (from, to) = (self.ends[&id].host, self.ends[&id].peer);
         let (forward, back) = (self.link(from, to), self.link(to, from));
@@ -196,12 +210,12 @@ impl Network {
         let is_reset =
             matches!(end.queue.front(), Some((_, Segment::Event(SocketEvent::Error(_)))));
         if is_reset && forward.is_cut && to == REMOTE_HOST {
-            return self.remove(id);
+            return self.remove(now, id);
         }
         if is_lost || back.is_cut {
             let stalled = now - *end.stalled_since.get_or_insert(now);
             if stalled >= end.user_timeout {
-                return self.fail(id, libc::ETIMEDOUT);
+                return self.fail(now, id, libc::ETIMEDOUT);
             }
             // Without acknowledgements, data still flows until the first retransmission.
             if is_lost || is_syn || stalled >= RETRANSMIT_DELAY_MIN {
@@ -232,12 +246,14 @@ impl Network {
                 self.send(now, id, Segment::Event(SocketEvent::Connected));
             }
             Segment::Syn { .. } => self.reject(now, id, (host, peer), libc::ECONNREFUSED),
-            Segment::Event(SocketEvent::Error(errno)) => self.fail(id, errno),
+            Segment::Event(SocketEvent::Error(errno)) => self.fail(now, id, errno),
             Segment::Event(event) if is_open => {
                 self.deliveries.push((host, Input::Socket(id, event)));
             }
             Segment::Event(SocketEvent::Eof | SocketEvent::Window(_)) => {}
-            Segment::Event(_) => self.reject(now, id, (host, peer), libc::ECONNRESET),
+            Segment::Event(_) | Segment::Probe => {
+                self.reject(now, id, (host, peer), libc::ECONNRESET);
+            }
         }
     }
 
@@ -247,17 +263,24 @@ impl Network {
         self.send(now, id, Segment::Event(SocketEvent::Error(errno)));
     }
 
-    fn fail(&mut self, id: SocketId, errno: i32) {
+    fn fail(&mut self, now: Nanos, id: SocketId, errno: i32) {
         if let Some(end) = self.ends.get(&id).filter(|end| end.is_open) {
             self.deliveries.push((end.host, Input::Socket(id, SocketEvent::Error(errno))));
         }
-        self.remove(id);
+        self.remove(now, id);
     }
 
-    fn remove(&mut self, id: SocketId) {
+    fn remove(&mut self, now: Nanos, id: SocketId) {
         self.ends.remove(&id);
+        if let Some(idle) = self.ends.get(&(id ^ 1)).and_then(|other| other.keepalive) {
+            self.probes.insert((now + idle, id ^ 1));
+        }
         self.arrivals.retain(|(_, queued)| *queued != id);
     }
+}
+
+fn first_time(events: &BTreeSet<(Nanos, SocketId)>) -> Nanos {
+    events.first().map_or(NEVER, |(at, _)| *at)
 }
 
 fn ephemeral_port(id: SocketId) -> u16 {
@@ -312,7 +335,7 @@ mod tests {
         let refused = [(2, 1, SocketEvent::Error(libc::ECONNREFUSED))];
         assert_eq!(events(&mut dialed(false), SECOND), refused);
         let mut network = dialed(false);
-        network.power_off(2);
+        network.power_off(0, 2);
         assert_eq!(events(&mut network, 60 * SECOND), []);
     }
 
@@ -341,5 +364,16 @@ mod tests {
         network.call(9 * SECOND, 2, 1, SocketCall::Send(data(2)));
         let reset = [(9002, 2, SocketEvent::Error(libc::ECONNRESET))];
         assert_eq!(events(&mut network, 20 * SECOND), reset);
+    }
+
+    #[test]
+    fn keepalive_finds_that_the_other_end_is_gone() {
+        let mut network = dialed(true);
+        events(&mut network, SECOND);
+        network.call(SECOND, 1, 0, SocketCall::Keepalive(10 * SECOND));
+        network.power_off(SECOND, 2);
+        network.power_on(2);
+        let reset = [(11_002, 1, SocketEvent::Error(libc::ECONNRESET))];
+        assert_eq!(events(&mut network, 60 * SECOND), reset);
     }
 }

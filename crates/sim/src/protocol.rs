@@ -189,6 +189,8 @@ pub enum SocketCall {
     Send(SocketEvent),
     /// Sets `TCP_USER_TIMEOUT`.
     UserTimeout(Nanos),
+    /// Turns keepalive on, with this `TCP_KEEPIDLE`.
+    Keepalive(Nanos),
     /// Closes its descriptor.
     Close,
 }

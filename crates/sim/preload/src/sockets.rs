@@ -224,6 +224,10 @@ impl Sockets {
         self.call(fd, SocketCall::UserTimeout(timeout))
     }
 
+    pub fn set_keepalive(&mut self, fd: c_int, idle: Nanos) -> SysResult {
+        self.call(fd, SocketCall::Keepalive(idle))
+    }
+
     pub fn shut_down(&mut self, fd: c_int) -> SysResult {
         self.call(fd, SocketCall::Send(SocketEvent::Eof))
     }

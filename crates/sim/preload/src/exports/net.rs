@@ -6,7 +6,7 @@ use crate::scheduler::Wait;
 use crate::sockets::Sockets;
 use crate::{SysResult, kernel, threads};
 use libc::{epoll_event, sockaddr_in, socklen_t};
-use rusd_sim::protocol::{MICROSECOND, MILLISECOND, NEVER, Nanos};
+use rusd_sim::protocol::{MICROSECOND, MILLISECOND, NEVER, Nanos, SECOND};
 use std::ffi::{c_int, c_uint};
 use std::net::SocketAddrV4;
 
@@ -114,11 +114,16 @@ unsafe extern "C" fn setsockopt(
     value: *const c_uint,
     _: socklen_t,
 ) -> c_int {
-    if (level, name) != (libc::IPPROTO_TCP, libc::TCP_USER_TIMEOUT) {
-        return 0;
+    let number = || Nanos::from(unsafe { *value });
+    match (level, name) {
+        (libc::IPPROTO_TCP, libc::TCP_USER_TIMEOUT) => {
+            to_int(sockets(|sockets| sockets.set_user_timeout(fd, number() * MILLISECOND)))
+        }
+        (libc::IPPROTO_TCP, libc::TCP_KEEPIDLE) => {
+            to_int(sockets(|sockets| sockets.set_keepalive(fd, number() * SECOND)))
+        }
+        _ => 0,
     }
-    let timeout = Nanos::from(unsafe { *value }) * MILLISECOND;
-    to_int(sockets(|sockets| sockets.set_user_timeout(fd, timeout)))
 }
 
 #[unsafe(no_mangle)]
