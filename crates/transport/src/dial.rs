@@ -301,6 +301,23 @@ mod tests {
         assert_eq!((dialled.is_ok(), accepted.expect("a connection").1.ip()), (true, from));
     }
 
+    #[cfg(target_os = "linux")]
+    #[tokio::test]
+    async fn a_connection_that_only_waits_fails_when_its_other_end_is_gone() {
+        use tokio::io::AsyncReadExt;
+        let open = tokio::net::TcpListener::bind("127.0.0.1:0").await.expect("a free port");
+        let urls = [format!("http://{}", open.local_addr().expect("it is bound"))];
+        let mut dialed = Dialer::default().dial(&urls).await.expect("it listens");
+        dialed.fail_when_stalled(Duration::from_secs(1));
+        let (accepted, _) = open.accept().await.expect("a connection");
+        // The one instruction of this filter is "return 0", which drops every packet.
+        let drop_all = [socket2::SockFilter::new(0x06, 0, 0, 0)];
+        socket2::SockRef::from(&accepted).attach_filter(&drop_all).expect("a valid filter");
+        let read = tokio::time::timeout(Duration::from_secs(30), dialed.read_u8()).await;
+        let error = read.expect("the read ends").expect_err("nothing was sent");
+        assert_eq!(error.kind(), io::ErrorKind::TimedOut);
+    }
+
     #[tokio::test]
     async fn each_url_comes_first_in_turn() {
         let mut listeners = Vec::new();

@@ -2,6 +2,7 @@
 
 use crate::go_errors;
 use crate::tls::Certificate;
+use socket2::{SockRef, TcpKeepalive};
 use std::fmt;
 use std::io;
 use std::net::SocketAddr;
@@ -143,10 +144,14 @@ impl Stream {
 
     /// Makes the kernel close the connection when the remote host acknowledges nothing for
     /// `timeout`. A slow connection stays open.
+    ///
+    /// An end that only waits for a response has nothing to be acknowledged. The other end may have
+    /// timed out, which sends no reset. So the kernel sends a probe after twice that much silence.
     pub fn fail_when_stalled(&self, timeout: Duration) {
-        if let Some(Err(error)) =
-            self.tcp().map(|stream| rusd_sys::system().set_stall_timeout(stream.as_fd(), timeout))
-        {
+        let Some(stream) = self.tcp() else { return };
+        let probes = TcpKeepalive::new().with_time(timeout * 2).with_interval(timeout);
+        let set = rusd_sys::system().set_stall_timeout(stream.as_fd(), timeout);
+        if let Err(error) = set.and(SockRef::from(stream).set_tcp_keepalive(&probes)) {
             tracing::debug!(%error, "failed to set socket options");
         }
     }

@@ -15,6 +15,7 @@
 //! | | | how long a leader without a quorum sends heartbeats and refuses votes |
 //! | `stall` | 5 E, at least 5 s and `--raft-read-timeout` | a request that waits for a disk |
 //! | | | connecting, with TLS; TCP without an acknowledgement; an HTTP/2 ping |
+//! | 2 `stall` | | silence on a dialed connection, before TCP asks whether it still exists |
 //! | [`Timeouts::write_stall`] | `stall` + `round_trip` | a write without any progress |
 //! | [`BACKLOG_TIMEOUT`] | 524 s | an HTTP/2 ping or a snapshot chunk queued behind data |
 //! | [`RESUME_WINDOW`] | 60 s | how long an interrupted snapshot transfer can be resumed |
