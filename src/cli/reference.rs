@@ -20,6 +20,15 @@ const MEMBER_FLAGS: &str = "
 - A SIZE is a number of bytes, or has a unit: `KiB`, `MiB`, `GiB` and `TiB` are powers of 1024, and `kB`, `MB`, `GB` and `TB` powers of 1000. etcd's flags take plain numbers.
 ";
 
+/// The flags of every command that reads a continuous backup. The page describes them once.
+const BACKUP_FLAGS: [&str; 5] = [
+    "timeline",
+    "backup-key-file",
+    "backup-credentials-file",
+    "backup-plaintext",
+    "backup-instance-role",
+];
+
 fn page() -> String {
     let mut commands = Vec::new();
     // Also those that the help hides, because only pods run them.
@@ -46,20 +55,42 @@ fn page() -> String {
         let flags = Vec::from_iter(flags.iter().map(arguments::argument));
         page += &format!("\n### {group}\n{}", table(flags.iter()));
     }
+    page += &legacy_flags();
+    let (_, restore) = commands.iter().find(|(name, _)| name == "restore").expect("a command");
+    page += "\n## Flags for reading a backup\n\n";
     page +=
-        "\n### Flags of older etcd versions\n\n| flag | effect, besides a warning |\n|---|---|\n";
-    for (name, _) in flags::all_legacy() {
-        let effect = match flags::find_legacy(name) {
-            Some(LegacyFlag::Renamed(current)) => format!("Same as `--{current}`"),
-            Some(LegacyFlag::Gate(gate)) => format!("Sets the feature gate `{gate}`"),
-            Some(LegacyFlag::Removed(_)) | None => "None".into(),
-        };
-        page += &format!("| `--{name}` | {effect} |\n");
-    }
+        "The commands that read a [continuous backup](backup.md#continuous-backup) share these.\n";
+    page += &table(restore.get_arguments().filter(|flag| is_backup_flag(flag)));
     for (name, command) in &commands {
         page += &section("##", &format!("rusd {name}"), command);
     }
     page.replace("rusd etcdctl ", "rusd ctl ").replace("rusd etcdutl ", "rusd utl ")
+}
+
+fn legacy_flags() -> String {
+    let (mut gates, mut renamed, mut removed) = (String::new(), Vec::new(), Vec::new());
+    for (name, _) in flags::all_legacy() {
+        match flags::find_legacy(name) {
+            Some(LegacyFlag::Gate(gate)) => gates += &format!("| `--{name}` | `{gate}` |\n"),
+            Some(LegacyFlag::Renamed(current)) => {
+                assert_eq!(name, format!("experimental-{current}"), "the page says so");
+                renamed.push(format!("`--{name}`"));
+            }
+            Some(LegacyFlag::Removed(_)) | None => removed.push(format!("`--{name}`")),
+        }
+    }
+    format!(
+        "\n### Flags of older etcd versions\n\nEach of these is accepted with a warning.\n\n\
+         | flag | sets the feature gate |\n|---|---|\n{gates}\n\
+         These work like the same flag without `experimental-`: {}.\n\n\
+         These have no effect: {}.\n",
+        renamed.join(", "),
+        removed.join(", ")
+    )
+}
+
+fn is_backup_flag(flag: &Arg) -> bool {
+    flag.get_long().is_some_and(|name| BACKUP_FLAGS.contains(&name))
 }
 
 fn section(level: &str, path: &str, command: &Command) -> String {
@@ -71,10 +102,19 @@ fn section(level: &str, path: &str, command: &Command) -> String {
         text += &format!("\n```text\n{usage}\n```\n");
     }
     let is_global = |flag: &Arg| flag.get_help_heading() == Some(native::GLOBAL_HEADING);
-    text += &table(command.get_arguments().filter(|flag| !is_global(flag)));
+    let backup_flags = command.get_arguments().filter(|flag| is_backup_flag(flag));
+    let reads_backup = backup_flags.count() == BACKUP_FLAGS.len();
+    let is_shared = |flag: &Arg| is_global(flag) || (reads_backup && is_backup_flag(flag));
+    text += &table(command.get_arguments().filter(|flag| !is_shared(flag)));
     let is_etcd_tool = matches!(path, "rusd ctl" | "rusd utl");
-    if command.get_arguments().any(is_global) && !is_etcd_tool {
-        text += "\nIt also takes the flags of [`rusd ctl`](#rusd-ctl).\n";
+    let connects = command.get_arguments().any(is_global) && !is_etcd_tool;
+    let shared = [
+        connects.then_some("of [`rusd ctl`](#rusd-ctl)"),
+        reads_backup.then_some("[for reading a backup](#flags-for-reading-a-backup)"),
+    ];
+    let shared = Vec::from_iter(shared.into_iter().flatten());
+    if !shared.is_empty() {
+        text += &format!("\nIt also takes the flags {}.\n", shared.join(", and those "));
     }
     if path == "rusd ctl" {
         text += "\nThese can also be set as variables: `--endpoints` is `ETCDCTL_ENDPOINTS`.\n";
@@ -102,15 +142,22 @@ fn about(command: &Command) -> String {
 fn table<'a>(arguments: impl Iterator<Item = &'a Arg>) -> String {
     let is_listed =
         |flag: &&Arg| !flag.is_hide_set() && (!flag.is_positional() || flag.get_help().is_some());
-    let rows: String = arguments.filter(is_listed).map(row).collect();
+    let rows = Vec::from_iter(arguments.filter(is_listed).map(row));
     if rows.is_empty() {
-        rows
-    } else {
-        format!("\n| argument | default | description |\n|---|---|---|\n{rows}")
+        return String::new();
     }
+    let has_defaults = rows.iter().any(|[_, default, _]| !default.is_empty());
+    let line = |[name, default, help]: &[String; 3]| {
+        let default = if has_defaults { format!(" {default} |") } else { String::new() };
+        format!("| {name} |{default} {help} |\n")
+    };
+    let header = line(&["argument", "default", "description"].map(String::from));
+    let rule = "|---".repeat(if has_defaults { 3 } else { 2 });
+    format!("\n{header}{rule}|\n{}", String::from_iter(rows.iter().map(line)))
 }
 
-fn row(argument: &Arg) -> String {
+/// The name, the default and the description of an argument.
+fn row(argument: &Arg) -> [String; 3] {
     let value = argument.get_value_names().map_or("VALUE", |names| names[0].as_str());
     let takes_value = argument.get_action().takes_values() && value != "BOOL";
     let name = match argument.get_long() {
@@ -135,7 +182,7 @@ fn row(argument: &Arg) -> String {
     }
     let default = default.filter(|text| !text.is_empty()).map(|text| format!("`{text}`"));
     let cells = [format!("{short}`{name}`"), default.unwrap_or_default(), escape(&help)];
-    format!("| {} |\n", cells.map(|cell| cell.replace('|', "\\|")).join(" | "))
+    cells.map(|cell| cell.replace('|', "\\|"))
 }
 
 /// Escapes what Markdown would interpret, except in code spans.
