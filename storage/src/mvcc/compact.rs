@@ -233,6 +233,22 @@ impl Store {
         Ok(false)
     }
 
+    /// Runs steps of `keys` keys until everything is done. While the next step must wait for the
+    /// apply thread to finish an entry, it calls `pause`.
+    pub fn compact_fully(&self, keys: usize, pause: &dyn Fn()) -> Result<(), StorageError> {
+        let round = self.work.lock().round.clone();
+        let is_settling =
+            || round.try_lock().is_some_and(|round| matches!(round.phase, CompactionPhase::Settle));
+        let mut was_settling = false;
+        while self.compact_some(keys)? {
+            // The phase takes one step, unless it has to wait.
+            if std::mem::replace(&mut was_settling, is_settling()) && was_settling {
+                pause();
+            }
+        }
+        Ok(())
+    }
+
     /// Runs one step of physical compaction, first on the index and then on the frames. Returns
     /// false when everything is done. Called by a background thread. An index step blocks writers,
     /// so it scans at most `keys` keys.

@@ -415,11 +415,8 @@ impl Api {
         let mut progressed = Instant::now();
         loop {
             let compacting = store.clone();
-            blocking(move || {
-                while compacting.compact_some(batch)? {}
-                Ok(())
-            })
-            .await?;
+            let pause = || std::thread::sleep(COMPACTION_POLL_INTERVAL);
+            blocking(move || Ok(compacting.compact_fully(batch, &pause)?)).await?;
             // In this order, because another thread may finish in between.
             let is_pending = store.is_compacting();
             let is_deferred = store.waits_for_backup() || !waits_for_readers;

@@ -345,6 +345,26 @@ fn a_batch_is_a_number_of_records_whatever_their_size() {
     assert!(small >= 4 && large <= small + 2 * 4, "{small} and {large} batches");
 }
 
+#[test]
+fn a_full_compaction_pauses_only_while_an_entry_is_being_applied() {
+    let mut fixture = Fixture::new(1 << 20);
+    for is_applying in [false, true] {
+        (0..2).for_each(|_| put_unmodelled(&mut fixture, 1, "value"));
+        fixture.compact(fixture.revision);
+        if is_applying {
+            fixture.log.begin(LogPosition { term: 1, index: fixture.index + 1 });
+        }
+        let pauses = std::cell::Cell::new(0);
+        let pause = || {
+            pauses.update(|count| count + 1);
+            fixture.log.end();
+        };
+        fixture.store.compact_fully(1000, &pause).expect("storage");
+        assert_eq!(pauses.get(), usize::from(is_applying));
+        assert!(fixture.store.is_compacted(fixture.revision));
+    }
+}
+
 /// Each round leaves more dead records on disk between the live ones.
 #[test]
 fn a_compaction_looks_up_few_live_records_and_keeps_its_hash() {
