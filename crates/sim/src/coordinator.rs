@@ -4,7 +4,7 @@ use crate::network::Network;
 use crate::process::{PRELOAD_LINK, Process};
 use crate::protocol::{Command, Disk, Exit, Host, Input, Machine, NEVER, Nanos, Output, SECOND};
 use crate::protocol::{
-    NAME_SERVERS, Names, REMOTE_HOST, RESOLV_CONF, SocketCall, SocketEvent, address,
+    FORMER_LINK, NAME_SERVERS, Names, REMOTE_HOST, RESOLV_CONF, SocketCall, SocketEvent, address,
 };
 use crate::trace::Trace;
 use rand::rngs::StdRng;
@@ -16,7 +16,6 @@ use std::path::Path;
 const SCENARIO: Host = 0;
 const SCENARIO_LINK: &str = "scenario";
 const PROGRAM_LINK: &str = "program";
-const FORMER_LINK: &str = "former";
 /// A run that takes more simulated time than this is stuck.
 const RUN_TIMEOUT: Nanos = 2 * 3600 * SECOND;
 

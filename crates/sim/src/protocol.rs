@@ -20,6 +20,9 @@ pub const NEVER: Nanos = Nanos::MAX;
 /// `exec`. With one socket for both, each read would wake the other side for nothing.
 pub const CHANNEL_FDS: [i32; 2] = [200, 201];
 
+/// The name under which the program of the previous release runs.
+pub const FORMER_LINK: &str = "former";
+
 /// A simulated machine, which runs at most one process. The scenario runs on host 0.
 pub type Host = u8;
 

@@ -32,6 +32,8 @@ struct Thread {
 pub struct Scheduler {
     /// The simulated time of this process.
     pub now: Nanos,
+    /// How often the running thread has read a clock since it was picked.
+    pub clock_reads: u64,
     pub machine: Machine,
     random: StdRng,
     threads: Vec<Thread>,
@@ -42,7 +44,7 @@ pub struct Scheduler {
 impl Scheduler {
     pub fn new(seed: u64, machine: Machine) -> Self {
         let random = StdRng::seed_from_u64(seed);
-        Self { now: 0, machine, random, threads: Vec::new(), current: 0 }
+        Self { now: 0, clock_reads: 0, machine, random, threads: Vec::new(), current: 0 }
     }
 
     pub fn add(&mut self, id: libc::pthread_t, context: Context) {
@@ -101,6 +103,7 @@ impl Scheduler {
     /// Makes a runnable thread the running one, and returns its context.
     pub fn pick(&mut self) -> Option<Context> {
         let now = self.now;
+        self.clock_reads = 0;
         self.current = self.choose(|thread| thread.due <= now)?;
         Some(self.threads[self.current].context)
     }

@@ -6,7 +6,7 @@ use crate::kernel::{self, Kernel};
 use crate::original;
 use crate::scheduler::Wait;
 use libc::{pthread_attr_t, pthread_t};
-use rusd_sim::protocol::{NEVER, Nanos};
+use rusd_sim::protocol::{FORMER_LINK, MILLISECOND, NEVER, Nanos};
 use std::ffi::{c_int, c_void};
 use std::sync::atomic::{AtomicU32, Ordering};
 
@@ -14,6 +14,11 @@ pub type Entry = extern "C" fn(*mut c_void) -> *mut c_void;
 
 /// How often glibc calls the destructor of a key that is set again.
 const DESTRUCTOR_ROUNDS: usize = 4;
+
+/// A thread that reads the clock this often without waiting is in a busy loop.
+const BUSY_CLOCK_READS: u64 = 100_000;
+/// How long such a thread then lets the others run.
+const BUSY_PAUSE: Nanos = 100 * MILLISECOND;
 
 /// The key whose destructor ends a thread.
 static EXIT_KEY: AtomicU32 = AtomicU32::new(0);
@@ -45,6 +50,19 @@ pub fn sleep(span: Nanos) {
 pub fn preempt() {
     if let Some(Some(until)) = kernel::try_with(|kernel| kernel.scheduler.preemption()) {
         block(Wait::Time, until);
+    }
+}
+
+/// Counts a reading of the clock, and lets the previous release get past a busy loop that waits for
+/// another thread. In the program under test such a loop never ends, and so fails the run.
+pub fn interrupt_busy_loop() {
+    let reads = kernel::try_with(|kernel| {
+        kernel.scheduler.clock_reads += 1;
+        kernel.scheduler.clock_reads
+    });
+    let is_former = || std::env::args().next().is_some_and(|name| name.ends_with(FORMER_LINK));
+    if reads == Some(BUSY_CLOCK_READS) && is_former() {
+        sleep(BUSY_PAUSE);
     }
 }
 

@@ -118,7 +118,10 @@ unsafe extern "C" fn clock_gettime(clock: clockid_t, time: *mut timespec) -> c_i
         libc::CLOCK_MONOTONIC_COARSE => {
             kernel::try_with(|kernel| kernel.clock.read(clock, kernel.scheduler.now)).unwrap_or(0)
         }
-        _ => read_clock(clock),
+        _ => {
+            threads::interrupt_busy_loop();
+            read_clock(clock)
+        }
     };
     unsafe { *time = timespec { tv_sec: (now / SECOND) as _, tv_nsec: (now % SECOND) as _ } };
     0
