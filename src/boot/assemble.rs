@@ -131,6 +131,8 @@ fn open_in(
     results: Arc<dyn ResultSink>,
     forced: Option<u64>,
 ) -> Result<OpenedStore, StorageError> {
+    // Damage that is found here is repaired like that of the vote.
+    Departure::load(directory)?;
     let lost = match raft::open(directory, options.clone(), results.clone()) {
         Err(lost @ StorageError::JournalLost { .. }) => lost,
         opened => return opened,
@@ -472,9 +474,8 @@ fn roster(
         bootstrap::mark_joined(&engine.directory());
         roster.set_joined();
     }
-    let departure = Departure::load(&engine.directory()).map_err(|error| {
-        StartError::Storage(format!("the file {}: {error}", markers::PROMOTION))
-    })?;
+    let departure = Departure::load(&engine.directory())
+        .map_err(|error| StartError::Storage(error.to_string()))?;
     roster.set_departure(departure.unwrap_or_default());
     Ok(roster)
 }

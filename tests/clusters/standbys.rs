@@ -302,6 +302,20 @@ async fn a_watcher_that_has_seen_lost_writes_is_told_to_list_again() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_damaged_record_of_a_promotion_is_repaired_like_a_vote() {
+    let mut cluster = Cluster::running(3, &[&QUICK[..], &["--rusd-repair=rejoin"]].concat()).await;
+    replicate(&cluster, "kept", [2]).await;
+    let old_id = id_of(&cluster, 0, 2).await;
+    cluster.kill(2);
+    let path = cluster.members[2].data_dir.join("member/PROMOTION");
+    std::fs::write(&path, r#"{"incarnation": 7, "forme"#).expect("written");
+    cluster.start(2);
+    assert!(cluster.wait_ready_or_exit(2).await, "{}", cluster.log(2));
+    assert_eq!(read(&cluster, 2).await, b"kept");
+    assert_ne!(id_of(&cluster, 0, 2).await, old_id);
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_forced_start_and_a_restore_leave_the_standbys_out() {
     let mut cluster = sites(1, &[], &[]).await;
     for member in [1, 0] {

@@ -26,11 +26,19 @@ impl Departure {
     /// Reads the file of a member directory, if there is one.
     ///
     /// # Errors
-    /// It is damaged or unreadable.
-    pub fn load(member_dir: &Path) -> io::Result<Option<Self>> {
-        match std::fs::read(member_dir.join(markers::PROMOTION)) {
+    /// It is damaged or unreadable. Like a vote, it is a promise that nobody else can restore.
+    pub fn load(member_dir: &Path) -> Result<Option<Self>, StorageError> {
+        let path = member_dir.join(markers::PROMOTION);
+        match std::fs::read(&path) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-            read => Ok(Some(serde_json::from_slice(&read?)?)),
+            Err(error) => Err(StorageError::Io { action: "read", path, detail: error.to_string() }),
+            Ok(bytes) => serde_json::from_slice(&bytes).map(Some).map_err(|error| {
+                let detail = format!(
+                    "{error}. If this member has been a voter since the promotion, you may delete \
+                     the file"
+                );
+                StorageError::Damaged { path, what: "the record of a promotion".into(), detail }
+            }),
         }
     }
 

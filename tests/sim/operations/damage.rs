@@ -152,6 +152,10 @@ fn damage_file(cluster: &Cluster, seat: usize, damage: Damage) -> std::io::Resul
     let any: Vec<&Path> = all.iter().map(PathBuf::as_path).collect();
     let chosen: Vec<&Path> = any.iter().copied().filter(is_of_kind).collect();
     let path = cluster.pick(if chosen.is_empty() { &any } else { &chosen });
+    // With damage in this file, 0.5.0 never starts again.
+    if path.ends_with("PROMOTION") && cluster.world.has(Feature::PreviousRelease) {
+        return Ok(());
+    }
     let bytes = fs::read(path)?;
     let at = cluster.between(0..=bytes.iter().rposition(|byte| *byte != 0).unwrap_or(0));
     println!("byte {at} of {}", path.display());
