@@ -1,7 +1,6 @@
 //! Resolver configuration from `/etc/resolv.conf`, with the limits of Go's resolver.
 
 use super::{read_settings, system};
-use resolv_conf::ScopedIp;
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::time::Duration;
 
@@ -51,9 +50,8 @@ impl ResolvConf {
 
     fn parse(contents: &str) -> Self {
         let (config, _ignored) = resolv_conf::Config::parse_with_errors(contents.as_bytes());
-        let address = |server: &ScopedIp| system::parse_address(&server.to_string());
         let mut servers: Vec<SocketAddr> =
-            config.nameservers.iter().filter_map(address).take(SERVERS_MAX).collect();
+            name_servers(contents).filter_map(system::parse_address).take(SERVERS_MAX).collect();
         if servers.is_empty() {
             servers = vec![(Ipv4Addr::LOCALHOST, 0).into(), (Ipv6Addr::LOCALHOST, 0).into()];
         }
@@ -91,9 +89,24 @@ impl ResolvConf {
     }
 }
 
+/// The library would drop an address whose zone has a dash or a dot, such as `fe80::53%br-lan`.
+fn name_servers(contents: &str) -> impl Iterator<Item = &str> {
+    contents.lines().filter_map(|line| {
+        let mut words = line.split(['#', ';']).next()?.split_whitespace();
+        words.next().filter(|word| *word == "nameserver").and(words.next())
+    })
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_zone_may_be_the_name_of_any_interface() {
+        let contents =
+            "nameserver fe80::53%br-lan\r\n#nameserver ::2\n nameserver\tfe80::1%eth0.7#x\n";
+        assert_eq!(Vec::from_iter(name_servers(contents)), ["fe80::53%br-lan", "fe80::1%eth0.7"]);
+    }
 
     #[test]
     fn the_file_is_read_as_by_other_resolvers() {

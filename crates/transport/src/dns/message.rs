@@ -7,11 +7,12 @@ use simple_dns::{CLASS, Name, Packet, PacketFlag, Question, RCODE, TYPE, header_
 use std::net::IpAddr;
 
 const HEADER_BYTES: usize = 12;
+/// In the third byte of the header.
+const TRUNCATION_BIT: u8 = 2;
 /// Without the trailing dot.
 const MAX_NAME_BYTES: usize = 253;
 const MAX_LABEL_BYTES: usize = 63;
-/// Allows responses of 1,232 bytes over UDP instead of 512, as Go does (EDNS, RFC 6891). Some
-/// networks block DNS over TCP.
+/// Allows responses of 1,232 bytes over UDP instead of 512 (EDNS, RFC 6891).
 const OPT_RECORD: [u8; 11] = [0, 0, 41, 0x04, 0xd0, 0, 0, 0, 0, 0, 0];
 
 /// An encoded query with one question.
@@ -70,20 +71,37 @@ impl Query {
             CLASS::IN.into(),
             false,
         ));
-        let mut bytes = packet.build_bytes_vec().ok()?;
-        // The header ends with the number of additional records.
-        bytes[HEADER_BYTES - 1] = 1;
-        bytes.extend(OPT_RECORD);
-        Some(Self { bytes, kind })
+        Some(Self { bytes: packet.build_bytes_vec().ok()?, kind })
     }
 
     fn question(&self) -> &[u8] {
-        &self.bytes[HEADER_BYTES..self.bytes.len() - OPT_RECORD.len()]
+        &self.bytes[HEADER_BYTES..]
     }
 
     /// The message to send.
     pub fn bytes(&self) -> &[u8] {
         &self.bytes
+    }
+
+    /// The same message, which also allows a larger datagram as its response.
+    pub fn bytes_with_edns(&self) -> Vec<u8> {
+        let mut bytes = [&self.bytes[..], &OPT_RECORD].concat();
+        // The header ends with the number of additional records.
+        bytes[HEADER_BYTES - 1] = 1;
+        bytes
+    }
+
+    /// Interprets a response over TCP. Some servers mark that as truncated too. There is no other
+    /// way to ask, so its records count, but their absence proves nothing.
+    pub fn reply_over_tcp(&self, response: &mut [u8]) -> Reply {
+        if response.len() >= HEADER_BYTES && header_buffer::answers(response).is_ok_and(|it| it > 0)
+        {
+            response[2] &= !TRUNCATION_BIT;
+        }
+        match self.reply(response) {
+            None | Some(Reply::Truncated) => Reply::Misbehaving,
+            Some(reply) => reply,
+        }
     }
 
     /// Interprets a response; `None` if it belongs to another query.
@@ -167,7 +185,7 @@ mod tests {
     fn servers_are_read_past_aliases_and_compressed_names() {
         let query = Query::new(7, "_x._tcp.test", TYPE::SRV).expect("a name");
         assert_eq!(
-            query.bytes(),
+            query.bytes_with_edns(),
             b"\0\x07\x01\0\0\x01\0\0\0\0\0\x01\x02_x\x04_tcp\x04test\0\0\x21\0\x01\
               \0\0\x29\x04\xd0\0\0\0\0\0\0"
         );
@@ -207,6 +225,7 @@ mod tests {
         let good = response(&query);
         for at in 0..good.len() {
             let _ = query.reply(&good[..at]);
+            query.reply_over_tcp(&mut good[..at].to_vec());
             for byte in [0, 1, 63, 64, 0x80, 0xc0, 0xff] {
                 let mut bad = good.clone();
                 bad[at] = byte;

@@ -1,10 +1,14 @@
 //! Queries to the name servers: each name of the search list in turn, and for each name each
 //! server in turn.
+//!
+//! Some servers drop or reject queries with EDNS, and some networks block DNS over TCP. So a query
+//! uses neither at first. Only if its response is truncated does it try both, at the same time.
 
 use super::config::ResolvConf;
 use super::message::{Query, Record, Reply};
 use super::{Failure, LookupError};
-use futures::future::join_all;
+use futures::FutureExt;
+use futures::future::{join_all, select_ok};
 use simple_dns::TYPE;
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
@@ -24,20 +28,16 @@ pub async fn search(
 ) -> Result<Vec<Record>, LookupError> {
     let mut error = LookupError::new(name, Failure::NoSuchHost);
     for complete in settings.complete(name) {
-        let mut found = Vec::new();
-        // The user typed the name itself, so its failure says more than that of a search domain.
-        let mut is_telling = error.server.is_none() || complete.strip_suffix('.') == Some(name);
-        for outcome in query_kinds(settings, &complete, kinds).await {
-            match outcome {
-                Ok(records) => found.extend(records),
-                Err((server, failure)) if std::mem::take(&mut is_telling) => {
-                    (error.server, error.failure) = (Some(server), failure);
-                }
-                Err(_) => {}
-            }
-        }
+        let outcomes = query_kinds(settings, &complete, kinds).await;
+        let first_failure = outcomes.iter().find_map(|outcome| outcome.as_ref().err().cloned());
+        let found = Vec::from_iter(outcomes.into_iter().flatten().flatten());
         if !found.is_empty() {
             return Ok(found);
+        }
+        // The user typed the name itself, so its failure says more than that of a search domain.
+        let is_telling = error.server.is_none() || complete.strip_suffix('.') == Some(name);
+        if let Some((server, failure)) = first_failure.filter(|_| is_telling) {
+            (error.server, error.failure) = (Some(server), failure);
         }
     }
     Err(error)
@@ -79,10 +79,30 @@ async fn query_server(
     only_tcp: bool,
 ) -> Result<Vec<Record>, Failure> {
     let query = Query::new(rand::random(), name, kind).ok_or(Failure::NoSuchHost)?;
-    let mut reply = if only_tcp { Reply::Truncated } else { over_udp(server, &query).await? };
-    if reply == Reply::Truncated {
-        reply = over_tcp(server, &query).await?;
+    if only_tcp {
+        return records(over_tcp(server, &query).await?);
     }
+    let reply = over_udp(server, &query, query.bytes()).await?;
+    if reply != Reply::Truncated {
+        return records(reply);
+    }
+    // A server that does not know EDNS may even deny the name, so only records count here.
+    let with_edns = async {
+        match over_udp(server, &query, &query.bytes_with_edns()).await {
+            Ok(Reply::Records(found)) => Ok(Ok(found)),
+            _ => Err(Failure::Misbehaving),
+        }
+    };
+    let with_tcp = async {
+        match records(over_tcp(server, &query).await?) {
+            Err(Failure::Misbehaving) => Err(Failure::Misbehaving),
+            verdict => Ok(verdict),
+        }
+    };
+    select_ok([with_edns.boxed(), with_tcp.boxed()]).await?.0
+}
+
+fn records(reply: Reply) -> Result<Vec<Record>, Failure> {
     match reply {
         Reply::Records(found) => Ok(found),
         Reply::NoSuchHost => Err(Failure::NoSuchHost),
@@ -90,12 +110,12 @@ async fn query_server(
     }
 }
 
-async fn over_udp(server: SocketAddr, query: &Query) -> io::Result<Reply> {
+async fn over_udp(server: SocketAddr, query: &Query, message: &[u8]) -> io::Result<Reply> {
     let any: IpAddr =
         if server.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };
     let socket = UdpSocket::bind((any, 0)).await?;
     socket.connect(server).await?;
-    socket.send(query.bytes()).await?;
+    socket.send(message).await?;
     let mut response = [0; 4096];
     loop {
         let length = socket.recv(&mut response).await?;
@@ -112,7 +132,7 @@ async fn over_tcp(server: SocketAddr, query: &Query) -> io::Result<Reply> {
     stream.write_all(&[&length.to_be_bytes(), query.bytes()].concat()).await?;
     let mut response = vec![0; stream.read_u16().await?.into()];
     stream.read_exact(&mut response).await?;
-    Ok(query.reply(&response).unwrap_or(Reply::Misbehaving))
+    Ok(query.reply_over_tcp(&mut response))
 }
 
 #[cfg(test)]
@@ -162,10 +182,13 @@ mod tests {
         }
     }
 
+    fn has_edns(query: &[u8]) -> bool {
+        query[11] > 0
+    }
+
     /// The query's question with these flags, and with `record` the answer `0 0 2380 a.`.
     fn response(query: &[u8], flags: [u8; 2], record: bool) -> Vec<u8> {
-        // This server does not know EDNS, so it leaves out the last record.
-        let mut response = query[..query.len() - 11].to_vec();
+        let mut response = query[..query.len() - if has_edns(query) { 11 } else { 0 }].to_vec();
         response[2..4].copy_from_slice(&flags);
         (response[7], response[11]) = (record.into(), 0);
         if record {
@@ -184,10 +207,40 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_truncated_response_is_retried_over_tcp() {
-        let at =
-            dns(|query, tcp| response(query, [if tcp { 0x81 } else { 0x83 }, 0x80], tcp)).await;
-        assert_eq!(ask(&[at], "_x._tcp.rusd.test.", TYPE::SRV).await, Ok(vec![server("a.", 2380)]));
+    async fn a_name_resolves_whatever_the_server_does_with_edns_and_long_responses() {
+        const WHOLE: [u8; 2] = [0x81, 0x80];
+        const TRUNCATED: [u8; 2] = [0x83, 0x80];
+        const REJECTED: [u8; 2] = [0x81, 0x81];
+        type Habit = fn(&[u8], bool) -> Vec<u8>;
+        // An empty response is ignored, like one that never arrives.
+        let habits: [(&str, Habit); 6] = [
+            ("drops EDNS", |query, _| match has_edns(query) {
+                true => Vec::new(),
+                false => response(query, WHOLE, true),
+            }),
+            ("rejects EDNS", |query, _| match has_edns(query) {
+                true => response(query, REJECTED, false),
+                false => response(query, WHOLE, true),
+            }),
+            ("truncates", |query, tcp| response(query, if tcp { WHOLE } else { TRUNCATED }, tcp)),
+            ("marks all as truncated", |query, tcp| response(query, TRUNCATED, tcp)),
+            ("truncates, and drops EDNS", |query, tcp| match has_edns(query) {
+                true => Vec::new(),
+                false => response(query, if tcp { WHOLE } else { TRUNCATED }, tcp),
+            }),
+            ("truncates without EDNS, and has no TCP", |query, tcp| match (has_edns(query), tcp) {
+                (_, true) => Vec::new(),
+                (true, false) => response(query, WHOLE, true),
+                (false, false) => response(query, TRUNCATED, false),
+            }),
+        ];
+        for (name, habit) in habits {
+            let found = ask(&[dns(habit).await], "_x._tcp.rusd.test.", TYPE::SRV).await;
+            assert_eq!(found, Ok(vec![server("a.", 2380)]), "a server that {name}");
+        }
+        let empty = dns(|query, _| response(query, TRUNCATED, false)).await;
+        let expected = format!("lookup a. on {empty}: server misbehaving");
+        assert_eq!(ask(&[empty], "a.", TYPE::SRV).await, Err(expected));
     }
 
     #[tokio::test]
