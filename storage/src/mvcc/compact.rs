@@ -172,6 +172,12 @@ impl Store {
         work.is_tight || work.is_running && self.ready_count(&work, &self.pins.lock()) > 0
     }
 
+    /// Whether space is short, and a pin at this compact revision keeps a compaction from freeing
+    /// it.
+    pub fn needs_history_after(&self, compact_revision: i64) -> bool {
+        compact_revision < self.compact_revision() && self.work.lock().is_tight
+    }
+
     /// Sets whether space is short. When it becomes so, the garbage that earlier cycles have
     /// tolerated is collected.
     pub fn set_space_tight(&self, is_tight: bool) {

@@ -160,6 +160,11 @@ impl RangeListing {
         self.pinned.revision
     }
 
+    /// The compact revision at the start. Later compactions wait for this listing.
+    pub fn compact_revision(&self) -> i64 {
+        self.pinned.pin.compact_revision()
+    }
+
     /// Number of keys in the range, regardless of the limit.
     pub fn count(&self) -> i64 {
         self.count

@@ -5,7 +5,9 @@ use super::wire::{
     call, frame, message,
 };
 use rusd::pb::etcdserverpb::watch_request::RequestUnion;
-use rusd::pb::etcdserverpb::{LeaseGrantRequest, RangeRequest, WatchCreateRequest, WatchRequest};
+use rusd::pb::etcdserverpb::{
+    LeaseGrantRequest, PutRequest, RangeRequest, WatchCreateRequest, WatchRequest,
+};
 use rusd::pb::v3electionpb::CampaignRequest;
 use rusd::pb::v3lockpb::LockRequest;
 use rusd_testkit::cluster::Cluster;
@@ -140,5 +142,33 @@ async fn every_client_port_obeys_the_limit_on_streams() {
         assert_eq!((kind, flags & ACK), (SETTINGS, 0));
         let limit = settings.chunks(6).find_map(|one| one.strip_prefix(&MAX_CONCURRENT_STREAMS));
         assert_eq!(limit, Some(&777_u32.to_be_bytes()[..]), "port {port}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_write_that_arrives_after_its_deadline_has_no_effect() {
+    let cluster = Cluster::running(1, &[]).await;
+    let put = |key: &'static str| message(&PutRequest { key: key.into(), ..Default::default() });
+    let head = |stream, timeout: &[u8]| {
+        let head = [call("/etcdserverpb.KV/Put"), block(&[("grpc-timeout", timeout)])].concat();
+        frame(HEADERS, END_HEADERS, stream, &head)
+    };
+    let mut wire = Wire::http2(cluster.members[0].client_port).await;
+    wire.send(
+        &[head(1, b"1n"), frame(DATA, END_STREAM, 1, &put("expired")), head(3, b"1m")].concat(),
+    )
+    .await;
+    // The call is still open for 100 ms after its deadline.
+    tokio::time::sleep(std::time::Duration::from_millis(30)).await;
+    wire.send(&frame(DATA, END_STREAM, 3, &put("late"))).await;
+    let mut open = vec![1, 3];
+    while !open.is_empty() {
+        let (kind, flags, stream, _) = wire.next(TEST_TIMEOUT).await.expect("the end of a call");
+        open.retain(|it| *it != stream || kind != HEADERS || flags & END_STREAM == 0);
+    }
+    let client = cluster.client(0);
+    client.put("barrier", "").await.expect("a put");
+    for key in ["expired", "late"] {
+        assert_eq!(client.get(key).await.expect("a read"), None, "{key}");
     }
 }

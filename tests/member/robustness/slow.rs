@@ -2,7 +2,8 @@
 
 use crate::robustness::victim::Victim;
 use crate::robustness::wire::{
-    DATA, END_HEADERS, END_STREAM, HEADERS, PREFACE, SETTINGS, Wire, call, frame,
+    DATA, END_HEADERS, END_STREAM, HEADERS, PREFACE, RST_STREAM, SETTINGS, WINDOW_UPDATE, Wire,
+    call, frame,
 };
 use prost::Message;
 use rusd::pb::etcdserverpb::watch_request::RequestUnion;
@@ -144,6 +145,39 @@ async fn unread_responses_stay_bounded() {
     victim.check("one that is read").await;
     hang_up(wires);
     victim.check("their end").await;
+}
+
+/// Clients take a refused stream for `Unavailable`, and retry.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_list_whose_memory_is_needed_is_refused() {
+    const REFUSED_STREAM: [u8; 4] = [0, 0, 0, 7];
+    let victim = Victim::new(&[]).await;
+    fill(&victim, 16).await;
+    let request = [
+        frame(HEADERS, END_HEADERS, 1, &call("/etcdserverpb.KV/Range")),
+        frame(DATA, END_STREAM, 1, &all()),
+    ];
+    // Together they exceed the largest budget.
+    let mut wires = Vec::new();
+    for _ in 0..100 {
+        let mut wire = Wire::http2(victim.client_port()).await;
+        wire.send(&request.concat()).await;
+        if wires.is_empty() {
+            while wire.next(TEST_TIMEOUT).await.expect("a response").0 != DATA {}
+        }
+        wires.push(wire);
+    }
+    eventually("an eviction", || async { victim.cluster.log(0).contains("evicted").then_some(()) })
+        .await;
+    let window = |stream| frame(WINDOW_UPDATE, 0, stream, &(1_u32 << 30).to_be_bytes());
+    wires[0].send(&[window(0), window(1)].concat()).await;
+    loop {
+        match wires[0].next(TEST_TIMEOUT).await.expect("the end of the response") {
+            (RST_STREAM, _, _, reason) => break assert_eq!(reason, REFUSED_STREAM),
+            (kind, ..) => assert_ne!(kind, HEADERS, "the response was not evicted"),
+        }
+    }
+    hang_up(wires);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

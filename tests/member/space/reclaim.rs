@@ -5,10 +5,11 @@ use rand::SeedableRng;
 use rand::rngs::StdRng;
 use rand::seq::SliceRandom;
 use rusd::pb::etcdserverpb as pb;
-use rusd_testkit::TEST_TIMEOUT;
 use rusd_testkit::client::Client;
 use rusd_testkit::cluster::Cluster;
+use rusd_testkit::shim::Shim;
 use rusd_testkit::values::incompressible;
+use rusd_testkit::{TEST_TIMEOUT, eventually, skipped};
 use std::path::Path;
 use std::time::Duration;
 
@@ -131,4 +132,25 @@ async fn writes_continue_during_defragmentation() {
     assert_eq!(client.kv.clone().range(all).await.expect("a count").into_inner().count, written);
     let value = client.get(format!("{:050}", 0)).await.expect("a read").expect("a value");
     assert_eq!(value, value_of(2, 0));
+}
+
+#[tokio::test]
+async fn a_defragmentation_is_finished_after_its_caller_has_left() {
+    let mut cluster = Cluster::prepare(1, &[]);
+    let shim = match Shim::new(&cluster.root().join("faults")) {
+        Ok(shim) => shim,
+        Err(error) => return skipped("a defragmentation on a stalled disk", &error),
+    };
+    let member = &mut cluster.members[0];
+    member.environment.extend(shim.environment(&member.data_dir));
+    cluster.start_all();
+    cluster.wait_all().await;
+    let mut client = cluster.client(0);
+    client.put("key", "value").await.expect("a put");
+    shim.stall();
+    let mut request = tonic::Request::new(pb::DefragmentRequest {});
+    request.set_timeout(Duration::from_secs(2));
+    client.maintenance.defragment(request).await.expect_err("the disk stalls");
+    shim.resume();
+    eventually("its end", || async { cluster.log(0).contains("defragmented").then_some(()) }).await;
 }

@@ -12,6 +12,9 @@ const CONCURRENT_SNAPSHOTS_MAX: usize = 4;
 /// The read-ahead budget is the memory limit divided by this.
 const READ_AHEAD_DIVISOR: u64 = 64;
 const READ_AHEAD_BYTES_MIN: u64 = 16 << 20;
+/// Of each kind, one runs and one follows it. That one also does the work of later calls that give
+/// up.
+const MAINTENANCE_TASKS_MAX: usize = 2;
 
 /// The budgets of one member.
 pub struct Budgets {
@@ -22,6 +25,8 @@ pub struct Budgets {
     /// Held by the search that has the current time slice.
     pub(super) search_slice: Mutex<()>,
     pub(super) snapshots: Arc<Semaphore>,
+    pub(super) defragmentations: Arc<Semaphore>,
+    pub(super) leader_transfers: Arc<Semaphore>,
     /// Bytes of requests that all streams together may read ahead.
     pub(super) read_ahead: Arc<Semaphore>,
     pub(super) read_ahead_bytes_max: u32,
@@ -46,6 +51,8 @@ impl Budgets {
             searches: permits(CONCURRENT_SEARCHES_MAX),
             search_slice: Mutex::new(()),
             snapshots: permits(CONCURRENT_SNAPSHOTS_MAX),
+            defragmentations: permits(MAINTENANCE_TASKS_MAX),
+            leader_transfers: permits(MAINTENANCE_TASKS_MAX),
             read_ahead: permits(read_ahead_bytes_max as usize),
             read_ahead_bytes_max,
             rewritten_bytes_max: (memory_bytes / 16).clamp(16 << 20, 256 << 20) as usize,

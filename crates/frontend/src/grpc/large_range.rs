@@ -9,7 +9,8 @@
 //! A sorted or filtered range must be read in full first. It waits for enough memory, and is then
 //! also sent in chunks, so that it is never held twice.
 
-use super::response_budget::{Buffering, LARGE_BYTES, Reservation};
+use super::patience::{Abandoned, Patience};
+use super::response_budget::{Buffering, Evicted, LARGE_BYTES, Reservation};
 use super::{Api, Budgets, blocking_read, response_size, with_reservation};
 use bytes::{BufMut, Bytes, BytesMut};
 use prost::Message as _;
@@ -20,20 +21,13 @@ use rusd_storage::command::Range;
 use rusd_storage::mvcc::{KvShape, MIN_READ_BATCH_BYTES, RangeListing};
 use std::sync::Arc;
 use std::task::{Context, Poll};
-use std::time::{Duration, Instant};
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, oneshot};
 use tonic::{Response, Status};
 
 /// Chunks encoded ahead of the client, so that reading and sending overlap.
 const CHUNKS_AHEAD: usize = 2;
 /// Target size of a chunk.
 const CHUNK_BYTES: usize = 256 << 10;
-/// Time that a client gets to read a response, plus as much again for every
-/// [`BYTES_PER_SEND_TIMEOUT`]. A slower client's response is aborted, because it holds back
-/// compaction. The member's own read time does not count.
-const SEND_TIMEOUT: Duration = Duration::from_secs(60);
-/// With [`SEND_TIMEOUT`], this requires a client to read about 1 MiB/s.
-const BYTES_PER_SEND_TIMEOUT: u32 = 64 << 20;
 /// Memory held per response: two chunks in transit, those encoded ahead, and one being built from
 /// data read from disk.
 const HELD_BYTES: usize = (CHUNKS_AHEAD + 3) * CHUNK_BYTES + MIN_READ_BATCH_BYTES;
@@ -46,6 +40,8 @@ const PREFIX_BYTES: usize = 5;
 /// Receives the chunks of one response.
 pub struct ChunkReceiver {
     chunks: mpsc::Receiver<Bytes>,
+    /// Why the chunks end early. It has its own channel, because their queue may be full.
+    failure: oneshot::Receiver<Status>,
     left: u64,
 }
 
@@ -69,7 +65,9 @@ impl ChunkReceiver {
                 Some(Ok(chunk))
             }
             None if self.left == 0 => None,
-            _ => Some(Err(Status::unavailable("the range could not be read to its end"))),
+            _ => Some(Err(self.failure.try_recv().unwrap_or_else(|_| {
+                Status::unavailable("the range could not be read to its end")
+            }))),
         })
     }
 }
@@ -250,29 +248,39 @@ fn send_chunked(
     head.encode(&mut first).expect("the buffer has capacity");
     let (first, last) = (first.freeze(), tail.encode_to_vec().into());
     let (sender, chunks) = mpsc::channel(CHUNKS_AHEAD);
-    let time_left = SEND_TIMEOUT * (1 + length / BYTES_PER_SEND_TIMEOUT);
+    let (end, failure) = oneshot::channel();
+    let pinned = match &source {
+        KeySource::Store(listing) => Some(listing.compact_revision()),
+        KeySource::Memory(_) => None,
+    };
+    let patience = Patience::new(api.server.state.store(), pinned);
     let budgets = api.budgets.clone();
     tokio::spawn(async move {
-        tokio::select! {
-            () = send(&budgets, source, (first, last), time_left, &reserved, sender) => {}
-            () = reserved.evicted() => tracing::warn!("large range evicted to free memory: its client was too slow"),
+        let sent = tokio::select! {
+            sent = send(&budgets, source, (first, last), patience, &reserved, &sender) => sent,
+            () = reserved.evicted() => Err(Status::unavailable(Evicted.to_string())),
+        };
+        if let Err(status) = sent {
+            // This fails only if the client is gone.
+            let _ = end.send(status);
         }
+        // The receiver looks for the failure once the queue is closed.
+        drop(sender);
     });
-    ChunkReceiver { chunks, left: u64::from(length) + PREFIX_BYTES as u64 }
+    ChunkReceiver { chunks, failure, left: u64::from(length) + PREFIX_BYTES as u64 }
 }
 
-/// Reads and encodes chunks as fast as the client consumes them. On failure it stops early, which
-/// the client detects from the message length.
+/// Reads and encodes chunks as fast as the client consumes them.
 async fn send(
     budgets: &Budgets,
     mut source: KeySource,
     (first, last): (Bytes, Bytes),
-    mut time_left: Duration,
+    mut patience: Patience,
     reserved: &Reservation,
-    chunks: mpsc::Sender<Bytes>,
-) {
-    let mut chunk = first;
-    while send_chunk(chunk, &mut time_left, reserved, &chunks).await {
+    chunks: &mpsc::Sender<Bytes>,
+) -> Result<(), Status> {
+    send_chunk(first, &mut patience, reserved, chunks).await?;
+    loop {
         // On a busy machine, switching threads takes far longer than encoding a chunk.
         let is_in_memory = matches!(source, KeySource::Memory(_));
         let read = move || -> Result<_, rusd_server::Error> {
@@ -288,37 +296,35 @@ async fn send(
         } else {
             blocking_read(budgets, read).await
         };
-        chunk = match read {
-            Ok((_, chunk)) if chunk.is_empty() => {
-                send_chunk(last, &mut time_left, reserved, &chunks).await;
-                return;
-            }
-            Ok((rest, chunk)) => {
-                source = rest;
-                chunk.into()
-            }
-            Err(error) => return tracing::warn!(%error, "large range aborted"),
-        };
+        let (rest, chunk) = read.map_err(|error| aborted(error.message()))?;
+        if chunk.is_empty() {
+            drop(rest);
+            return send_chunk(last, &mut patience, reserved, chunks).await;
+        }
+        source = rest;
+        send_chunk(chunk.into(), &mut patience, reserved, chunks).await?;
     }
 }
 
-/// Sends a chunk within `time_left`, and deducts the wait from it. Returns false if the receiver is
-/// gone or the client was too slow.
 async fn send_chunk(
     chunk: Bytes,
-    time_left: &mut Duration,
+    patience: &mut Patience,
     reserved: &Reservation,
     chunks: &mpsc::Sender<Bytes>,
-) -> bool {
-    let (length, begin) = (chunk.len(), Instant::now());
+) -> Result<(), Status> {
+    let length = chunk.len();
     reserved.mark_pending();
-    let taken = tokio::time::timeout(*time_left, chunks.send(chunk)).await;
+    let sent = patience.send(chunks, chunk, length).await;
     reserved.sent(length);
-    *time_left = time_left.saturating_sub(begin.elapsed());
-    if taken.is_err() {
-        tracing::warn!("large range timed out: its client was too slow");
-    }
-    matches!(taken, Ok(Ok(())))
+    sent.map_err(|cause| match cause {
+        Abandoned::Disconnected => Status::cancelled(cause.to_string()),
+        Abandoned::Stalled | Abandoned::HistoryNeeded => aborted(&cause.to_string()),
+    })
+}
+
+fn aborted(error: &str) -> Status {
+    tracing::warn!(error, "large range aborted");
+    Status::unavailable(format!("large range aborted: {error}"))
 }
 
 /// Returns how many bytes a key takes in a `RangeResponse`, with its tag and length.

@@ -12,6 +12,8 @@ use rusd_server::requests::downgrade;
 use rusd_server::requests::quota;
 use rusd_storage::command::{self, alarm, proposal::Command, state};
 use rusd_storage::measure::Stopwatch;
+use std::sync::Arc;
+use tokio::sync::{Semaphore, oneshot};
 use tonic::{Request, Response, Status};
 
 #[tonic::async_trait]
@@ -110,13 +112,8 @@ impl Maintenance for Api {
         request: Request<pb::DefragmentRequest>,
     ) -> Result<Response<pb::DefragmentResponse>, Status> {
         self.access.require_root(&unpack(request).0).await?;
-        let (_running, watch) = (self.server.requests.defragmenting.begin(), Stopwatch::start());
-        let _not_serving =
-            self.server.config.stop_grpc_on_defrag.then(|| self.serving_state.stop_serving());
-        self.server.state.request_full_gc();
-        self.compact_physically(false).await?;
-        reclaim::defragment(&self.server).await?;
-        self.server.requests.defragment.took(watch.elapsed());
+        let api = self.clone();
+        finish(&self.budgets.defragmentations, async move { api.defragment_now().await }).await?;
         Ok(Response::new(pb::DefragmentResponse { header: self.header_since_v3_8(0) }))
     }
 
@@ -166,12 +163,13 @@ impl Maintenance for Api {
         if server.consensus.status().leader != server.identity.member_id {
             return Err(Error::NotLeader.into());
         }
-        let timeouts = server.consensus.timeouts();
-        server
-            .members
-            .leader_transfer()
-            .to(request.target_id, timeouts.election, timeouts.stall)
-            .await?;
+        let server = Arc::clone(server);
+        let transfer = async move {
+            let timeouts = server.consensus.timeouts();
+            let transfer = server.members.leader_transfer();
+            Ok(transfer.to(request.target_id, timeouts.election, timeouts.stall).await?)
+        };
+        finish(&self.budgets.leader_transfers, transfer).await?;
         Ok(Response::new(pb::MoveLeaderResponse { header: self.header_since_v3_8(0) }))
     }
 
@@ -195,7 +193,38 @@ impl Maintenance for Api {
     }
 }
 
+/// Runs maintenance to its end, even if its caller gives up. It waits for one of the `turns` first,
+/// so that callers who keep giving up cannot pile up work. The task ends with the member's runtime.
+async fn finish(
+    turns: &Arc<Semaphore>,
+    work: impl Future<Output = Result<(), Status>> + Send + 'static,
+) -> Result<(), Status> {
+    let turn = Arc::clone(turns).acquire_owned().await.expect("never closed");
+    let (end, ended) = oneshot::channel();
+    tokio::spawn(async move {
+        let _turn = turn;
+        if let Err(Err(status)) = end.send(work.await) {
+            tracing::warn!(
+                error = status.message(),
+                "maintenance failed after its caller had left"
+            );
+        }
+    });
+    ended.await.unwrap_or_else(|_| Err(Error::Stopped.into()))
+}
+
 impl Api {
+    async fn defragment_now(&self) -> Result<(), Status> {
+        let (_running, watch) = (self.server.requests.defragmenting.begin(), Stopwatch::start());
+        let _not_serving =
+            self.server.config.stop_grpc_on_defrag.then(|| self.serving_state.stop_serving());
+        self.server.state.request_full_gc();
+        self.compact_physically(false).await?;
+        reclaim::defragment(&self.server).await?;
+        self.server.requests.defragment.took(watch.elapsed());
+        Ok(())
+    }
+
     fn alarms(&self, revision: i64, alarms: Vec<state::AlarmMember>) -> pb::AlarmResponse {
         let alarms = alarms
             .into_iter()

@@ -26,6 +26,7 @@ mod local_txn;
 mod lock;
 mod maintenance;
 pub mod middleware;
+mod patience;
 mod queue;
 mod range;
 mod range_stream;

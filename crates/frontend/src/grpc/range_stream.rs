@@ -112,7 +112,7 @@ impl RangeStreamState {
         };
         reserved.sent(self.last);
         if reserved.is_evicted() {
-            return Err(Status::resource_exhausted(Evicted.to_string()));
+            return Err(Status::unavailable(Evicted.to_string()));
         }
         let (revision, count, kvs) = self.read().await?;
         // Check for revoked permissions before each chunk. etcd checks only at the end.

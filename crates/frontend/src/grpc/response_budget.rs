@@ -190,6 +190,7 @@ impl MemoryPool {
                 let rest = std::mem::take(&mut state.rest);
                 state.permit = None;
                 drop(state);
+                tracing::warn!("{Evicted}");
                 response.evicted.cancel();
                 drop(rest);
             }

@@ -5,6 +5,7 @@
 //! SHA-256. A dedicated thread generates it, with backpressure from the client.
 
 use super::Api;
+use super::patience::Patience;
 use bytes::Bytes;
 use futures::{Stream, StreamExt};
 use rusd_api::etcdserverpb::{ResponseHeader, SnapshotResponse};
@@ -27,13 +28,6 @@ use tonic::Status;
 const BLOB_BYTES: usize = 32 << 10;
 /// Blobs generated ahead of the client, so that reading and sending overlap.
 const BLOBS_AHEAD: usize = 16;
-/// A snapshot is aborted if its client reads nothing for this long, because it holds back
-/// compaction.
-const STALL_TIMEOUT: Duration = Duration::from_secs(120);
-
-/// A snapshot is also aborted if its client averages less than this, after a grace period of
-/// [`STALL_TIMEOUT`].
-const MIN_BYTES_PER_SEC: u64 = 64 << 10;
 
 type BlobSender = mpsc::Sender<Result<SnapshotResponse, Status>>;
 /// The response stream.
@@ -46,13 +40,14 @@ pub async fn stream(api: &Api) -> Result<SnapshotResponses, Status> {
     let permit = permit.map_err(|_| Error::TooManyRequests)?.expect("never closed");
     let pinned = api.server.consensus.pinned_state().await?;
     let header = api.header_since_v3_8(pinned.revision());
+    let patience = Patience::new(api.server.state.store(), Some(pinned.compact_revision()));
     let (sender, receiver) = mpsc::channel(BLOBS_AHEAD);
     // The outcome has its own channel, because the blob queue may be full.
     let (end, ended) = oneshot::channel();
     let (runtime, measures) = (Handle::current(), api.server.measures.clone());
     tokio::task::spawn_blocking(move || {
         let _turn = permit;
-        let failure = match send(pinned, header, &sender, &runtime) {
+        let failure = match send(pinned, header, patience, &sender, &runtime) {
             Ok((bytes, took)) => {
                 measures.snapshots.sent.took(took);
                 tracing::info!(
@@ -86,14 +81,15 @@ fn status_of(error: ExportError) -> Status {
 fn send(
     pinned: PinnedState,
     header: Option<ResponseHeader>,
+    patience: Patience,
     sender: &BlobSender,
     runtime: &Handle,
 ) -> Result<(u64, Duration), ExportError> {
     let began = Instant::now();
     let export = Export::measure(pinned, &|| !sender.is_closed())?;
     let (bytes, version) = (export.bytes(), export.storage_version());
-    let (waited, blob) = (Duration::ZERO, Vec::with_capacity(BLOB_BYTES));
-    let blobs = BlobWriter { header, sender, runtime, version, bytes, left: bytes, waited, blob };
+    let blob = Vec::with_capacity(BLOB_BYTES);
+    let blobs = BlobWriter { header, sender, runtime, version, left: bytes, patience, blob };
     let (mut blobs, digest) = export.write(DigestWriter::new(blobs))?.finish();
     blobs.send(digest.to_vec()).map_err(WriteError::Io)?;
     Ok((bytes, began.elapsed()))
@@ -105,12 +101,9 @@ struct BlobWriter<'a> {
     sender: &'a BlobSender,
     runtime: &'a Handle,
     version: String,
-    /// Size of the database.
-    bytes: u64,
-    /// Bytes of it that aren't sent yet.
+    /// Bytes of the database that aren't sent yet.
     left: u64,
-    /// Total time spent waiting for the client.
-    waited: Duration,
+    patience: Patience,
     blob: Vec<u8>,
 }
 
@@ -123,30 +116,9 @@ impl BlobWriter<'_> {
             blob: Bytes::from(blob),
             version,
         };
-        let sent = match self.sender.try_reserve() {
-            Ok(slot) => {
-                slot.send(Ok(response));
-                return Ok(());
-            }
-            Err(_) => {
-                let (began, allowed) = (
-                    Instant::now(),
-                    STALL_TIMEOUT
-                        + Duration::from_secs((self.bytes - self.left) / MIN_BYTES_PER_SEC),
-                );
-                let timeout = STALL_TIMEOUT.min(allowed.saturating_sub(self.waited));
-                let sent = self
-                    .runtime
-                    .block_on(tokio::time::timeout(timeout, self.sender.send(Ok(response))));
-                self.waited += began.elapsed();
-                sent
-            }
-        };
-        match sent {
-            Ok(Ok(())) => Ok(()),
-            Ok(Err(_)) => Err(io::Error::new(io::ErrorKind::BrokenPipe, "the client disconnected")),
-            Err(_) => Err(io::Error::new(io::ErrorKind::TimedOut, "the client was too slow")),
-        }
+        let bytes = response.blob.len();
+        let sending = self.patience.send(self.sender, Ok(response), bytes);
+        self.runtime.block_on(sending).map_err(io::Error::other)
     }
 
     fn send_blob(&mut self) -> io::Result<()> {

@@ -16,6 +16,7 @@ use rusd_watch::client_stats::{ClientConn, ClientCounter};
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
+use std::time::Instant;
 use tokio_util::sync::WaitForCancellationFutureOwned;
 use tonic::{Code, Status};
 
@@ -71,6 +72,8 @@ pub struct MeteredRequest<B> {
     captured: Option<Arc<Mutex<CapturedRequest>>>,
     /// The client to which written bytes are attributed; `None` for a read-only RPC.
     writer: Option<Arc<ClientConn>>,
+    /// What arrives after this is withheld from the call.
+    deadline: Option<Instant>,
 }
 
 impl<B> MeteredRequest<B> {
@@ -82,12 +85,18 @@ impl<B> MeteredRequest<B> {
         captured: Option<Arc<Mutex<CapturedRequest>>>,
     ) -> Self {
         let messages = MessageCounter::default();
-        Self { body, metrics, method, messages, captured, writer: None }
+        Self { body, metrics, method, messages, captured, writer: None, deadline: None }
     }
 
     /// Also counts the bytes as written by this client.
     pub fn written_by(self, writer: Option<Arc<ClientConn>>) -> Self {
         Self { writer, ..self }
+    }
+
+    /// Keeps a write from beginning if its request arrives after the deadline. `expiry` then ends
+    /// the call.
+    pub(super) fn until(self, expiry: Option<&Expiry>) -> Self {
+        Self { deadline: expiry.and_then(Expiry::for_request), ..self }
     }
 }
 
@@ -106,6 +115,9 @@ impl<B: Body<Data = Bytes> + Unpin> Body for MeteredRequest<B> {
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, B::Error>>> {
+        if self.deadline.is_some_and(|deadline| Instant::now() >= deadline) {
+            return Poll::Pending;
+        }
         let frame = ready!(Pin::new(&mut self.body).poll_frame(cx));
         if let Some(Ok(frame)) = &frame
             && let Some(data) = frame.data_ref()
@@ -252,12 +264,12 @@ impl MeteredResponse {
             return Poll::Ready(Some(self.end_with(&status)));
         }
         let frame = ready!(self.next_frame(cx));
+        if let Some(Err(status)) = frame {
+            return Poll::Ready(Some(self.abort(status)));
+        }
         if !matches!(&frame, Some(Ok(frame)) if frame.is_data()) {
             // Release before the client sees the end and sends its next request.
             self.permits = None;
-        }
-        if let Some(Err(status)) = &frame {
-            self.count(status.code());
         }
         if let Some(Ok(frame)) = &frame {
             if let (Some(data), Some(metrics)) = (frame.data_ref(), &self.metrics) {
@@ -288,12 +300,8 @@ impl MeteredResponse {
         let Some(large) = self.large.clone() else {
             return Pin::new(&mut self.body).poll_frame(cx);
         };
-        let chunk = || {
-            large
-                .next_chunk()
-                .map_err(|lost| Status::resource_exhausted(lost.to_string()))
-                .transpose()
-        };
+        let chunk =
+            || large.next_chunk().map_err(|lost| Status::unavailable(lost.to_string())).transpose();
         if let Some(chunk) = chunk() {
             return Poll::Ready(Some(chunk.map(Frame::data)));
         }
@@ -317,8 +325,24 @@ impl MeteredResponse {
         })
     }
 
+    /// Ends a response that cannot be completed, so that its client retries if that is safe.
+    ///
+    /// Within a message, Go's gRPC ignores the status, and reports an internal error. It takes a
+    /// refused stream for `Unavailable`, though. That also permits a repetition, so only reads get
+    /// it. Padding the message instead would give a part of a list to clients that accept a message
+    /// before its status.
+    fn abort(&mut self, mut status: Status) -> Result<Frame<Bytes>, Status> {
+        let trailers = self.end_with(&status);
+        let is_repeatable = self.method.as_ref().is_some_and(|method| method.is_repeatable);
+        if is_repeatable && self.messages.is_within_message() {
+            status.set_source(Arc::new(h2::Error::from(h2::Reason::REFUSED_STREAM)));
+            return Err(status);
+        }
+        trailers
+    }
+
     fn end_with(&mut self, status: &Status) -> Result<Frame<Bytes>, Status> {
-        (self.ended, self.permits) = (true, None);
+        (self.ended, self.permits, self.large) = (true, None, None);
         self.body = tonic::body::Body::empty();
         self.count(status.code());
         let mut trailers = http::HeaderMap::new();

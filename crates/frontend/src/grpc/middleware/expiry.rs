@@ -30,6 +30,8 @@ pub struct Expiry {
     /// Whether the call may have an effect that a repetition would double.
     has_unknown_outcome: bool,
     is_unary: bool,
+    /// Whether the call has been polled.
+    has_begun: bool,
     /// It is set only once the call has to wait.
     timer: Option<Pin<Box<Sleep>>>,
 }
@@ -58,12 +60,31 @@ impl Expiry {
         let is_unary = unary.is_some();
         // A deadline that overflows the clock counts as none.
         let deadline = Instant::now().checked_add(timeout);
-        Ok(deadline.map(|deadline| Self { deadline, has_unknown_outcome, is_unary, timer: None }))
+        let (has_begun, timer) = (false, None);
+        Ok(deadline.map(|deadline| Self {
+            deadline,
+            has_unknown_outcome,
+            is_unary,
+            has_begun,
+            timer,
+        }))
     }
 
     /// When the client gives up.
     pub fn deadline(&self) -> std::time::Instant {
         self.deadline.into_std()
+    }
+
+    /// The time by which the request must have arrived, if a later one could still have an effect.
+    pub fn for_request(&self) -> Option<std::time::Instant> {
+        self.has_unknown_outcome.then(|| self.deadline())
+    }
+
+    /// Whether a write has passed its deadline before it could begin, and so must be refused. Call
+    /// this before each poll of the call.
+    pub fn refuses_to_begin(&mut self) -> bool {
+        let is_first = !std::mem::replace(&mut self.has_begun, true);
+        is_first && self.has_unknown_outcome && Instant::now() >= self.deadline
     }
 
     /// Returns the status with which the call ends, once it is time.

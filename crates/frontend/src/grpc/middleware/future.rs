@@ -107,6 +107,11 @@ impl Future for ResponseFuture {
                     .map(|body| ResponseBody::Grpc(MeteredResponse::new(body, None, None, None)))))
             }
             Self::Grpc { call, method, leader_lost, expiry, timed, metrics, caller, .. } => {
+                if expiry.as_mut().is_some_and(Expiry::refuses_to_begin) {
+                    let response =
+                        failure(Error::DeadlineExceeded.into(), method.take(), timed.take());
+                    return Poll::Ready(Ok(response.map(ResponseBody::Grpc)));
+                }
                 let has_expired = expiry.as_ref().is_some_and(Expiry::has_passed);
                 let polled = if has_expired { Poll::Pending } else { call.as_mut().poll(cx) };
                 let Poll::Ready(Ok(mut response)) = polled else {

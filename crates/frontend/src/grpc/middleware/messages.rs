@@ -36,6 +36,11 @@ impl MessageCounter {
         }
         begun
     }
+
+    /// Whether a message has begun, and not ended.
+    pub fn is_within_message(&self) -> bool {
+        self.known > 0 || self.left > 0
+    }
 }
 
 #[cfg(test)]

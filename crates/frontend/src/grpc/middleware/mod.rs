@@ -77,7 +77,8 @@ pub fn counted(
         method.started.inc();
     }
     let request = request.map(|body| {
-        tonic::body::Body::new(MeteredRequest::new(body, metrics.clone(), method.clone(), None))
+        let body = MeteredRequest::new(body, metrics.clone(), method.clone(), None);
+        tonic::body::Body::new(body.until(expiry.as_ref()))
     });
     ResponseFuture::from_service(call(request), method, None, None, metrics.clone(), expiry)
 }
@@ -270,6 +271,7 @@ impl Middleware {
         let request = request.map(|body| {
             MeteredRequest::new(body, self.metrics.clone(), Some(method.clone()), captured)
                 .written_by(writer)
+                .until(expiry.as_ref())
         });
         let (call, is_small) = match in_flight::is_limited(&self.server.limits, &method.path) {
             true => (in_flight::call(services.clone(), request, caller.clone()), false),
