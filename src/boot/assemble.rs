@@ -58,6 +58,7 @@ use rusd_server::verdict::Verdict;
 use rusd_storage::StorageError;
 use rusd_storage::apply::State;
 use rusd_storage::cluster::Origin;
+use rusd_storage::layout;
 use rusd_storage::raft::{self, OpenedStore, ResultSink};
 use rusd_storage::types::LogPosition;
 use rusd_storage::{engine, markers};
@@ -158,7 +159,7 @@ pub fn store_options(config: &Config) -> raft::Options {
         quota_bytes: config.quota_bytes,
         slow_apply: Some(config.warning_apply_duration),
         held_after: (config.backups.continuous.as_ref())
-            .and_then(|_| saved_hold(&config.data_dir.join("member"))),
+            .and_then(|_| saved_hold(&config.data_dir.join(layout::MEMBER))),
         defragment_from_bytes: Some(config.defrag_threshold_megabytes.saturating_mul(1 << 20))
             .filter(|bytes| *bytes > 0),
         engine: engine::Options {
@@ -276,7 +277,10 @@ async fn open(
         raft::run_blocking(|| TakeOver::new(config).finish_wal_dir(&stored));
     }
     if config.drop_in {
-        raft::run_blocking(|| rusd_migration::kept::move_into_member(&config.data_dir));
+        raft::run_blocking(|| {
+            rusd_migration::kept::move_into_member(&config.data_dir);
+            layout::foreign::forget_other_members(&config.data_dir, Some(stored.member_id));
+        });
     }
     if config.force_new_cluster {
         force_new_cluster::force(config, dialer, &stored, &mut opened).await?;

@@ -21,6 +21,7 @@ use rusd_config::Config;
 use rusd_etcdfiles::bolt::read::Database;
 use rusd_migration::takeover::{PreparedTakeover, StagedKeys, Survey, TakeOver, TakeOverError};
 use rusd_server::access::Tokens;
+use rusd_storage::layout;
 use rusd_transport::Dialer;
 use std::time::{Duration, Instant};
 use tokio::time::{sleep, timeout};
@@ -40,7 +41,7 @@ const MAX_RETRY_DELAY: Duration = Duration::from_secs(30);
 /// Removes the snapshot file that an earlier release left if it was killed beside etcd.
 pub fn clean_up(config: &Config) {
     // Usually there is none.
-    let _ = std::fs::remove_file(config.data_dir.join("member.snapshot"));
+    let _ = std::fs::remove_file(config.data_dir.join(layout::ETCD_SNAPSHOT));
 }
 
 /// Waits for etcd to exit, if there is one, and returns all that is needed to replace it.

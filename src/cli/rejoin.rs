@@ -7,6 +7,7 @@ use super::{EXIT_FAILURE, print};
 use clap::{Arg, ArgAction, ArgMatches, Command, value_parser};
 use rusd_gocompat::escape_unprintable;
 use rusd_identity::repair_record::RepairRecord;
+use rusd_storage::layout;
 use std::error::Error;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
@@ -57,7 +58,7 @@ pub fn run(matches: &ArgMatches) -> ExitCode {
         return as_standby(matches, data_dir);
     }
     let must_rejoin = !matches.get_flag("cancel");
-    match mark(&data_dir.join("member"), must_rejoin) {
+    match mark(&data_dir.join(layout::MEMBER), must_rejoin) {
         Ok(()) if !must_rejoin => print("The member keeps its ID.\n"),
         Ok(()) => print("The member rejoins under a new ID at its next start.\n"),
         Err(error) => fail(EXIT_FAILURE, &error.to_string()),

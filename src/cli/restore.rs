@@ -17,6 +17,7 @@ use rusd_backup::restore::Extras;
 use rusd_backup::restore::Restore;
 use rusd_config::{Config, Discovery, Flags, ParseError, StoreUrl, urls};
 use rusd_migration::takeover::TakeOver;
+use rusd_storage::layout;
 use std::error::Error;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
@@ -205,7 +206,7 @@ fn check_data_dir(flags: &Flags, config: &Config) -> Result<(), String> {
         return Ok(());
     }
     let default = absolute(&config.data_dir);
-    if config.data_dir.join("member").exists() {
+    if config.data_dir.join(layout::MEMBER).exists() {
         print_stderr(&format!(
             "Warning: neither --data-dir nor ETCD_DATA_DIR is set; restoring the member in {}\n",
             default.display()

@@ -4,11 +4,11 @@
 use rusd_identity::repair_record::RepairRecord;
 use rusd_identity::{InitialMember, StoredIdentity};
 use rusd_ops::admin::Admin;
-use rusd_server::repair::SUCCESSOR_DIR;
-use rusd_storage::engine::{keep_owner, lock, sync_directory};
+use rusd_storage::engine::lock;
+use rusd_storage::layout::{self, Aside};
 use std::error::Error;
+use std::fs;
 use std::path::{Path, PathBuf};
-use std::{fs, io};
 
 /// Writes the identity of the listed member with these peer URLs beside the directory `member`. A
 /// start that finds no such directory uses it.
@@ -31,24 +31,13 @@ pub fn prepare_successor(
     });
     let mut stored =
         StoredIdentity::of_running_cluster(id, listing.cluster_id.unwrap_or(0), known.collect());
-    if let Ok(Some(old)) = rusd_identity::load(&data_dir.join("member")) {
+    if let Ok(Some(old)) = rusd_identity::load(&data_dir.join(layout::MEMBER)) {
         stored.peers_server_name = old.peers_server_name;
     }
-    let successor = data_dir.join(SUCCESSOR_DIR);
-    if successor.exists() {
-        fs::remove_dir_all(&successor)?;
-    }
+    let successor = data_dir.join(layout::SUCCESSOR);
+    layout::remove_tree(&successor)?;
     rusd_identity::create(&successor, &stored)?;
-    Ok(give_to_owner(&successor)?)
-}
-
-/// The command may run as root, and the member as another user.
-fn give_to_owner(path: &Path) -> io::Result<()> {
-    keep_owner(path);
-    if !path.symlink_metadata()?.is_dir() {
-        return Ok(());
-    }
-    fs::read_dir(path)?.try_for_each(|entry| give_to_owner(&entry?.path()))
+    Ok(layout::give_to_owner(&successor)?)
 }
 
 /// What `rusd rejoin --standby` has done.
@@ -62,8 +51,8 @@ pub struct Rejoined {
 /// `rusd rejoin --standby`. Returns `None` if an earlier run has moved the old data. That move is
 /// the last step, so an interrupted run is simply repeated.
 pub fn rejoin(cluster: &Admin, data_dir: &Path) -> Result<Option<Rejoined>, Box<dyn Error>> {
-    let member = data_dir.join("member");
-    if !member.exists() && rusd_identity::exists(&data_dir.join(SUCCESSOR_DIR)) {
+    let member = data_dir.join(layout::MEMBER);
+    if !member.exists() && rusd_identity::exists(&data_dir.join(layout::SUCCESSOR)) {
         return Ok(None);
     }
     let old = rusd_identity::load(&member)?.filter(|stored| !stored.is_canary());
@@ -71,8 +60,9 @@ pub fn rejoin(cluster: &Admin, data_dir: &Path) -> Result<Option<Rejoined>, Box<
     let _alone = lock(&member)?;
     let known = RepairRecord::load(&member).members.unwrap_or(old.founders);
     let own = known.iter().find(|it| it.id == old.member_id).ok_or("its peer URLs are unknown")?;
-    let aside = data_dir.join(format!("former-{:x}", old.member_id));
-    if aside.join("member").exists() {
+    let kind = Aside::Former(old.member_id);
+    let aside = kind.next_path(data_dir);
+    if kind.member_in(&aside).exists() {
         return Err(
             format!("{} has this member's data already; move it away", aside.display()).into()
         );
@@ -87,11 +77,7 @@ pub fn rejoin(cluster: &Admin, data_dir: &Path) -> Result<Option<Rejoined>, Box<
         cluster.rejoin((old.cluster_id, old.member_id), &name, &own.peer_urls)?;
     let replace_data = || {
         prepare_successor(&cluster, data_dir, &own.peer_urls)?;
-        fs::create_dir_all(&aside)?;
-        keep_owner(&aside);
-        sync_directory(data_dir)?;
-        fs::rename(&member, aside.join("member"))?;
-        Ok::<_, Box<dyn Error>>(sync_directory(&aside).and_then(|()| sync_directory(data_dir))?)
+        Ok::<_, Box<dyn Error>>(layout::move_aside(data_dir, kind)?)
     };
     replace_data()
         .map_err(|why| format!("it was added, but {why}. Repeat the command to continue"))?;

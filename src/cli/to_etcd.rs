@@ -9,6 +9,7 @@ use rusd_migration::to_etcd::{Assessment, Obstacle, Summary, ToEtcd, ToEtcdError
 use rusd_ops::status::LocalConnection;
 use rusd_ops::to_etcd::{Action, Peers, Report, Request};
 use rusd_storage::engine::free_bytes;
+use rusd_storage::layout;
 use rusd_storage::progress::ProgressTracker;
 use rusd_sys::processes::lock_holder;
 use std::error::Error;
@@ -177,7 +178,7 @@ fn find_member(request: &Request, report: &mut Report) -> Option<LocalConnection
     if !wal_dir.is_empty() {
         report.lines.push(format!("Convert {member} with --wal-dir={wal_dir}"));
     }
-    let files = member.data_dir().join("member");
+    let files = member.data_dir().join(layout::MEMBER);
     report.member = identity::load(&files).ok().flatten().map(|stored| stored.member_id);
     // With --data-dir, the paths are those of the conversion. Without it, they are the member's.
     let own = bootstrap::recorded_wal_dir(&files).filter(|_| request.data_dir.is_none());

@@ -17,9 +17,9 @@ pub mod compression;
 pub mod engine;
 pub mod error;
 pub mod feed;
+pub mod layout;
 pub mod lessor;
 pub mod limits;
-pub mod markers;
 pub mod measure;
 pub mod mvcc;
 pub mod progress;
@@ -29,4 +29,5 @@ pub mod transfer;
 pub mod types;
 
 pub use error::{AuthRejection, LimitRejection, Rejection, StorageError};
+pub use layout::markers;
 pub use types::{KeyValue, LogPosition, REVISION_MAX, RangeResult, Record, Revision, SUB_MAX};

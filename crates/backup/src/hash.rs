@@ -7,6 +7,7 @@ use rusd_etcdfiles::bolt::read::{Database, Lock, ReadError as DatabaseError};
 use rusd_etcdfiles::schema::{self, Revision};
 use rusd_identity as identity;
 use rusd_snapshot::contents::{self, ContentsError};
+use rusd_storage::layout;
 use rusd_storage::mvcc::ReadError;
 use rusd_storage::{Rejection, StorageError};
 use std::collections::{HashMap, HashSet};
@@ -47,7 +48,7 @@ pub fn of(
     if let Some(member) = super::inspect::rusd_member_of(path) {
         return of_rusd(member, revision, lock_timeout);
     }
-    let member = path.join("member");
+    let member = path.join(layout::MEMBER);
     match path.is_dir() {
         true if identity::exists(&member) => of_rusd(&member, revision, lock_timeout),
         true => {

@@ -17,14 +17,12 @@ use rusd_identity as identity;
 use rusd_migration::takeover::TakeOver;
 use rusd_storage::REVISION_MAX;
 use rusd_storage::engine::{lock, sync_directory};
+use rusd_storage::layout::{self, Aside, LayoutError};
 use std::cmp::Ordering;
 use std::fs::{self, DirBuilder};
 use std::io;
-use std::os::unix::fs::{DirBuilderExt, MetadataExt, lchown};
+use std::os::unix::fs::{DirBuilderExt, MetadataExt};
 use std::path::{Path, PathBuf};
-
-/// Name under which the old data is kept; later restores append a number.
-const OLD_DATA_NAME: &str = "member.before-restore";
 
 impl Restore {
     /// Restores into the data dir, and also returns where the old data was moved. `takeover`
@@ -68,7 +66,8 @@ impl Restore {
         recovered: Option<RecoveredSource<'_>>,
         extras: Extras<'_>,
     ) -> Result<(Restored, Option<PathBuf>), RestoreError> {
-        let (member, new) = (self.data_dir.join("member"), self.data_dir.join("member.new"));
+        let (member, new) =
+            (self.data_dir.join(layout::MEMBER), self.data_dir.join(layout::STAGED));
         if takeover.holds_etcd() {
             return Err(RestoreError::Etcd(member));
         }
@@ -96,7 +95,7 @@ impl Restore {
                 // If the old data was already moved, the backup is all that a start would find:
                 // keep it.
                 if restored.is_err() && (member.exists() || !had_data) {
-                    discard(&new)?;
+                    layout::remove_tree(&new)?;
                 }
                 restored
             }
@@ -133,15 +132,13 @@ impl Restore {
             local_revision,
         )?;
         // Discard the leftovers of an interrupted restore.
-        discard(new)?;
+        layout::remove_tree(new)?;
         let restored = self.fill(new, &source, &stored, extras)?;
-        chown_recursive(created.0, created.1)?;
+        layout::give_to(created.0, created.1)?;
         // A member without data may have started meanwhile and created its directory.
         let _newcomer = if locked.is_none() { lock_existing()? } else { None };
-        let aside = member.exists().then(|| free_name(&self.data_dir));
-        if let Some(aside) = &aside {
-            fs::rename(member, aside).map_err(failed("rename", member))?;
-        }
+        let move_aside = || layout::move_aside(&self.data_dir, Aside::BeforeRestore);
+        let aside = member.exists().then(move_aside).transpose()?;
         if let Err(error) = fs::rename(new, member) {
             if let Some(aside) = &aside {
                 fs::rename(aside, member).map_err(failed("rename", aside))?;
@@ -200,33 +197,9 @@ fn owner(path: &Path) -> io::Result<(u32, u32)> {
         .ok_or_else(|| io::ErrorKind::NotFound.into())
 }
 
-/// Changes the owner of a path recursively.
-fn chown_recursive(path: &Path, owner: (u32, u32)) -> Result<(), RestoreError> {
-    let metadata = fs::symlink_metadata(path).map_err(failed("stat", path))?;
-    if (metadata.uid(), metadata.gid()) != owner {
-        lchown(path, Some(owner.0), Some(owner.1)).map_err(failed("chown", path))?;
-    }
-    if metadata.is_dir() {
-        for entry in fs::read_dir(path).map_err(failed("list", path))? {
-            chown_recursive(&entry.map_err(failed("list", path))?.path(), owner)?;
-        }
-    }
-    Ok(())
-}
-
-fn free_name(data_dir: &Path) -> PathBuf {
-    let names = std::iter::once(OLD_DATA_NAME.to_owned())
-        .chain((2..).map(|number| format!("{OLD_DATA_NAME}.{number}")));
-    names
-        .map(|name| data_dir.join(name))
-        .find(|path| !path.exists())
-        .expect("some suffix is unused")
-}
-
-fn discard(path: &Path) -> Result<(), RestoreError> {
-    match fs::remove_dir_all(path) {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(failed("remove", path)(error)),
-        _ => Ok(()),
+impl From<LayoutError> for RestoreError {
+    fn from(LayoutError { action, path, error }: LayoutError) -> Self {
+        Self::Io { action, path, error }
     }
 }
 
@@ -235,27 +208,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn old_data_is_never_overwritten() {
-        let directory = tempfile::tempdir().expect("a directory");
-        let name = |path: PathBuf| {
-            path.file_name().and_then(|name| name.to_str().map(str::to_owned)).expect("a name")
-        };
-        for expected in
-            ["member.before-restore", "member.before-restore.2", "member.before-restore.3"]
-        {
-            let free = free_name(directory.path());
-            fs::create_dir(&free).expect("it is free");
-            assert_eq!(name(free), expected);
-        }
-    }
-
-    #[test]
     fn new_files_get_the_owner_of_the_nearest_ancestor() {
         let directory = tempfile::tempdir().expect("a directory");
         let metadata = fs::metadata(directory.path()).expect("it is there");
         let found = owner(&directory.path().join("data/member")).expect("it has an owner");
         assert_eq!(found, (metadata.uid(), metadata.gid()));
         fs::create_dir_all(directory.path().join("data/member")).expect("it is new");
-        chown_recursive(&directory.path().join("data"), found).expect("the owner is unchanged");
+        layout::give_to(&directory.path().join("data"), found).expect("the owner is unchanged");
     }
 }

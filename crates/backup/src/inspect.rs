@@ -8,6 +8,7 @@ use rusd_etcdfiles::wal::{Log, WalError};
 use rusd_identity as identity;
 use rusd_snapshot::contents::ContentsError;
 use rusd_snapshot::export::{Export, ExportError};
+use rusd_storage::layout;
 use rusd_storage::raft::{self, OpenedStore};
 use rusd_storage::{LogPosition, StorageError};
 use std::io::{BufWriter, Write};
@@ -77,6 +78,18 @@ pub fn inspect(
     Ok(Inspected { status: Status::of(&database, depth)?, to_apply: 0 })
 }
 
+/// Checks that a snapshot file is exactly what its server has sent. Unlike [`inspect`], this needs
+/// the same little memory for any number of keys.
+///
+/// # Errors
+/// The file is unreadable, incomplete or corrupt.
+pub fn check_transfer(path: &Path) -> Result<(), InspectError> {
+    if !check_digest(path)? {
+        return Err(InspectError::Neither(path.into()));
+    }
+    Ok(Database::open(path, Lock::Shared).map(drop)?)
+}
+
 /// The kind of data at a path.
 pub(super) enum DataSource {
     /// A file, not necessarily a valid snapshot.
@@ -99,7 +112,7 @@ pub(super) fn locate(path: &Path) -> Result<DataSource, InspectError> {
         return Ok(DataSource::File);
     }
     // After a live takeover the data may stay in `member.new` until the next start.
-    let members = [path.join("member"), path.join("member.new"), path.to_owned()];
+    let members = [path.join(layout::MEMBER), path.join(layout::STAGED), path.to_owned()];
     if let Some(member) = members.iter().find(|member| identity::holds_etcd(member)) {
         return Ok(DataSource::Etcd(member.clone()));
     }

@@ -9,6 +9,7 @@ use rusd_etcdfiles::schema;
 use rusd_etcdfiles::wal::{Log, WalError};
 use rusd_identity as identity;
 use rusd_snapshot::contents::ContentsError;
+use rusd_storage::layout;
 use std::path::Path;
 
 /// A major and a minor version.
@@ -56,7 +57,7 @@ pub fn run(
     forced: bool,
     lock_timeout: LockTimeout,
 ) -> Result<(), MigrateError> {
-    let member = data_dir.join("member");
+    let member = data_dir.join(layout::MEMBER);
     let path = member.join("snap/db");
     if identity::exists(&member) && !identity::holds_etcd(&member) {
         return Err(MigrateError::OfRusd);

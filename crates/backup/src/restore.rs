@@ -24,6 +24,7 @@ use rusd_snapshot::contents::ContentsError;
 use rusd_snapshot::import::{self, AddError, NullSink};
 use rusd_storage::command::MemberRecord;
 use rusd_storage::command::state::Image;
+use rusd_storage::layout;
 use rusd_storage::raft::{Import, ImportEnd};
 use rusd_storage::{LogPosition, REVISION_MAX, StorageError};
 use std::path::{Path, PathBuf};
@@ -177,7 +178,7 @@ impl Restore {
             .ok_or_else(|| BootstrapError::NoLocalName(self.name.clone()))?;
         let source = self.read(None)?;
         let restored = self.fill(
-            &self.data_dir.join("member"),
+            &self.data_dir.join(layout::MEMBER),
             &source,
             &stored,
             Extras { note, adds_clock: false },
@@ -335,7 +336,7 @@ fn with_members(image: Image, founders: &[InitialMember], at: LogPosition) -> Im
 
 /// Removes a partial restore, and the data dir itself only if the restore created it.
 fn clear(data_dir: &Path, existed: bool) {
-    let path = if existed { data_dir.join("member") } else { data_dir.to_owned() };
+    let path = if existed { data_dir.join(layout::MEMBER) } else { data_dir.to_owned() };
     if let Err(error) = std::fs::remove_dir_all(&path)
         && error.kind() != std::io::ErrorKind::NotFound
     {

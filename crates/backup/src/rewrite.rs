@@ -10,6 +10,7 @@ use rusd_etcdfiles::schema;
 use rusd_identity as identity;
 use rusd_snapshot::import::{self, NullSink};
 use rusd_storage::engine::sync_directory;
+use rusd_storage::layout;
 use rusd_storage::{StorageError, raft};
 use std::fs::{File, OpenOptions};
 use std::io::{self, BufWriter};
@@ -49,7 +50,7 @@ pub enum RewriteError {
 /// # Errors
 /// The store is missing or in use, or the disk fails.
 pub fn defragment(data_dir: &Path, lock_timeout: LockTimeout) -> Result<(), RewriteError> {
-    let member = data_dir.join("member");
+    let member = data_dir.join(layout::MEMBER);
     let path = member.join("snap/db");
     if identity::exists(&member) && !identity::holds_etcd(&member) {
         let options = raft::Options { defragment_from_bytes: Some(1), ..import::options() };

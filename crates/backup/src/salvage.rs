@@ -6,6 +6,7 @@ use rusd_etcdfiles::bolt::DigestWriter;
 use rusd_snapshot::export::{Export, ExportError};
 use rusd_storage::StorageError;
 use rusd_storage::engine::sync_directory;
+use rusd_storage::layout;
 use rusd_storage::raft::salvage::{Losses, SalvageSource, Salvaged, salvage};
 use std::collections::BTreeSet;
 use std::io::{self, BufWriter};
@@ -102,7 +103,7 @@ fn sources(data_dirs: &[PathBuf]) -> Result<Vec<SalvageSource>, SalvageError> {
         let is_member = |member: &PathBuf| {
             ["FORMAT", "CURRENT", rusd_identity::FILE].iter().any(|name| member.join(name).exists())
         };
-        let member = [path.join("member"), path.clone()].into_iter().find(is_member);
+        let member = [path.join(layout::MEMBER), path.clone()].into_iter().find(is_member);
         let member = member.ok_or_else(|| SalvageError::NoDataDir(path.clone()))?;
         if let Ok(Some(identity)) = rusd_identity::load(&member) {
             if identity.is_canary() {

@@ -2,6 +2,7 @@
 
 use super::store_url::{StoreAccess, StoreUrl};
 use super::{ConfigError, Flags};
+pub use rusd_storage::layout::DROP_IN_BACKUPS;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -14,9 +15,6 @@ const DEFAULT_INTERVAL: Duration = Duration::from_secs(60 * 60);
 /// The same for bases and verifications of continuous backup.
 const DEFAULT_CONTINUOUS_INTERVAL: Duration = Duration::from_secs(24 * 60 * 60);
 
-/// Where `--rusd-drop-in` keeps snapshots, within the data dir. They are inside `member`, because
-/// restore jobs delete that and then need an empty volume.
-pub const DROP_IN_BACKUPS: &str = "member/backups";
 /// How many it keeps by default.
 const DROP_IN_KEEP: usize = 3;
 

@@ -3,6 +3,7 @@
 use super::addresses::Addresses;
 use super::urls::{Address, is_unix};
 use super::{ConfigError, Flags, file};
+use rusd_storage::layout::FIXTURES;
 use rusd_transport::tls::{Allowed, PairFiles, Settings, Suites, Versions};
 use std::path::{Path, PathBuf};
 
@@ -58,10 +59,10 @@ impl Security {
             SideTls { settings: settings(flags, &common, PEER, for_peers)?, generated: None };
         let years = flags.uint("self-signed-cert-validity");
         clients.generate(flags.boolean("auto-tls"), "client", || {
-            (data_dir.join("fixtures/client"), hosts(client_urls()), years)
+            (data_dir.join(FIXTURES).join("client"), hosts(client_urls()), years)
         });
         peers.generate(flags.boolean("peer-auto-tls"), "peer", || {
-            (data_dir.join("fixtures/peer"), hosts(addresses.listen_peer.iter()), years)
+            (data_dir.join(FIXTURES).join("peer"), hosts(addresses.listen_peer.iter()), years)
         });
         check_urls(&clients, &peers, addresses)?;
         Ok(Self { clients, peers })

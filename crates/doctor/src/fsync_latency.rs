@@ -10,6 +10,7 @@ use super::target::Target;
 use super::{Finding, millis, mounts, shell_quote};
 use rusd_config::Config;
 use rusd_storage::engine::disk_space;
+use rusd_storage::layout;
 use rusd_sys::system;
 use std::fs::{self, File};
 use std::io::{self, Write};
@@ -126,9 +127,10 @@ impl ScratchFile {
         // Keep a named file out of the data directory, unless that is the root of its file system.
         let device = |path: &Path| fs::metadata(path).map(|metadata| metadata.dev()).ok();
         let above = directory.join("..");
-        let outside = (directory.join("member").exists() && device(&above) == device(directory))
-            .then(|| Self::named(&above).ok())
-            .flatten();
+        let outside = (directory.join(layout::MEMBER).exists()
+            && device(&above) == device(directory))
+        .then(|| Self::named(&above).ok())
+        .flatten();
         outside.map_or_else(|| Self::named(directory), Ok)
     }
 

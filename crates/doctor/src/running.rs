@@ -9,6 +9,7 @@ use rusd_config::{Config, Flags};
 use rusd_gocompat::shell_quote;
 use rusd_identity as identity;
 use rusd_ops::status::{LocalBackup, LocalConnection};
+use rusd_storage::layout;
 use rusd_sys::processes::{self, Process};
 use rusd_transport::tls::{Certificate, Subject};
 use std::collections::BTreeMap;
@@ -132,7 +133,9 @@ impl RunningMember {
                 continue;
             };
             let is_lock = |file: &&PathBuf| {
-                file.ends_with("member/LOCK") || file.ends_with("member.new/LOCK")
+                [layout::MEMBER, layout::STAGED]
+                    .iter()
+                    .any(|it| file.ends_with(format!("{it}/LOCK")))
             };
             let data_dir = files.iter().find(is_lock).and_then(|lock| lock.ancestors().nth(2));
             members.extend(data_dir.and_then(|data_dir| Self::read(process, data_dir)));

@@ -6,6 +6,7 @@ use rusd_config::{Config, Flags, flags};
 use rusd_identity::{self as identity, IdentityError, StoredIdentity, bootstrap};
 use rusd_logging::Logging;
 use rusd_server::access::Tokens;
+use rusd_storage::layout;
 use rusd_storage::markers;
 use rusd_sys::processes::{self, Process};
 use rusd_transport::Dialer;
@@ -202,7 +203,7 @@ impl Target {
 
 /// After a live takeover from etcd, the member's files are in `member.new` until its next start.
 pub fn member_dir(data_dir: &Path) -> PathBuf {
-    let (usual, new) = (data_dir.join("member"), data_dir.join("member.new"));
+    let (usual, new) = (data_dir.join(layout::MEMBER), data_dir.join(layout::STAGED));
     if !usual.is_dir() && identity::exists(&new) { new } else { usual }
 }
 

@@ -5,6 +5,7 @@ pub use crate::errors::{CanaryRefusal, RESTART_ADVICE};
 use crate::remote::{self, RemoteCluster};
 use rusd_config::Config;
 use rusd_config::names::major_minor;
+use rusd_storage::layout;
 use rusd_transport::Dialer;
 use std::time::Duration;
 
@@ -34,7 +35,7 @@ pub fn check_directory(config: &Config) -> Result<(), CanaryRefusal> {
     let holds_member = || {
         stored.is_some()
             || crate::directory::reject_etcd_data(config).is_err()
-            || config.data_dir.join("member.new").exists()
+            || config.data_dir.join(layout::STAGED).exists()
     };
     match stored.as_ref().filter(|stored| stored.is_canary()) {
         Some(_) if !config.canary => Err(CanaryRefusal::CanarysDirectory(config.data_dir.clone())),

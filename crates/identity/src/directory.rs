@@ -5,6 +5,7 @@ use super::etcd_markers::{self, WAL_MARKER};
 use super::{StoredIdentity, drop_in};
 use rusd_config::Config;
 use rusd_storage::engine::{sync_directory, write_synced};
+use rusd_storage::layout::{self, Aside};
 use rusd_storage::markers;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
@@ -145,7 +146,7 @@ fn mark(path: &Path, text: &str) -> bool {
 
 /// Returns the subdirectory of the data dir that holds all of rusd's files.
 pub fn member_dir(config: &Config) -> PathBuf {
-    config.data_dir.join("member")
+    config.data_dir.join(layout::MEMBER)
 }
 
 /// Rejects etcd data that couldn't be taken over, and leaves it unchanged.
@@ -167,7 +168,7 @@ pub(super) fn reject_etcd_data(config: &Config) -> Result<(), BootstrapError> {
 pub(super) fn reject_kept_etcd_data(config: &Config) -> Result<(), BootstrapError> {
     let entries = std::fs::read_dir(&config.data_dir).into_iter().flatten().flatten();
     let mut kept = entries.filter(|entry| {
-        entry.file_name().as_encoded_bytes().starts_with(b"member.etcd")
+        entry.file_name().to_string_lossy().starts_with(&Aside::Etcd.name())
             && super::holds_etcd(&entry.path())
     });
     kept.next().map_or(Ok(()), |entry| Err(BootstrapError::BesideKeptData(entry.path())))

@@ -10,6 +10,7 @@ use super::segment::upload_failed;
 use super::{Archive, ArchiveError};
 use rusd_snapshot::import::{self, NullSink};
 use rusd_storage::command::state::Image;
+use rusd_storage::layout;
 use rusd_storage::raft::{Import, ImportEnd};
 use rusd_storage::transfer::PinnedState;
 use rusd_storage::{LogPosition, StorageError};
@@ -80,7 +81,7 @@ impl StateDigest {
     fn of_import(replay: Replay<'_>, scratch: &Path) -> Result<Self, ArchiveError> {
         let directory = tempfile::Builder::new().prefix("rusd-verify-").tempdir_in(scratch);
         let directory = directory.map_err(ArchiveError::file("create a directory in", scratch))?;
-        let mut store = Import::begin(&directory.path().join("member"), import::options())?;
+        let mut store = Import::begin(&directory.path().join(layout::MEMBER), import::options())?;
         let state = replay.compacted(scratch, &mut |record| Ok(store.record(&record)?))?;
         let at = import::position(LogPosition { term: 1, index: 1 });
         let image = import::with_membership(state.image, at);

@@ -23,6 +23,7 @@ use axum::middleware::Next;
 use parking_lot::Mutex;
 use rusd_config::Config;
 use rusd_server::Server;
+use rusd_storage::layout;
 use rusd_transport::tls::Alpn;
 use rusd_transport::{AcceptedConnection, Listener, Stream};
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
@@ -67,7 +68,7 @@ impl Startup {
     /// For a member that also describes itself. It looks at the data directory.
     pub fn of_member(config: &Arc<Config>) -> Self {
         let has = |name| config.data_dir.join(name).try_exists().unwrap_or(true);
-        let was_empty = !has("member") && !has("member.new");
+        let was_empty = !has(layout::MEMBER) && !has(layout::STAGED);
         Self { config: Arc::downgrade(config), was_empty, ..Self::default() }
     }
 

@@ -10,6 +10,7 @@ use rusd_etcdfiles::wal::{self, Log};
 use rusd_identity::{self as identity, StoredIdentity};
 use rusd_snapshot::contents;
 use rusd_storage::engine::{Space, disk_space};
+use rusd_storage::layout;
 use std::fs::{self, File};
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
@@ -44,7 +45,7 @@ impl TakeOver {
         }
         let root = self.data_dir.canonicalize().map_err(failed("open", &self.data_dir))?;
         // etcd's files are two levels below `member`.
-        check_plain(&root.join("member"), 2)?;
+        check_plain(&root.join(layout::MEMBER), 2)?;
         for directory in [&self.data_dir].into_iter().chain(&self.wal_dir) {
             tempfile::tempfile_in(directory).map_err(failed("write in", directory))?;
         }

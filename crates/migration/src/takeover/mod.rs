@@ -46,6 +46,7 @@ use rusd_storage::cluster::{Cluster, Origin};
 use rusd_storage::command::state::Image;
 use rusd_storage::engine::{format_mib, sync_directory};
 use rusd_storage::error::advice;
+use rusd_storage::layout::{self, Aside, LayoutError};
 use rusd_storage::raft::{self, Import, ImportEnd, OpenedStore, ResultSink};
 use rusd_storage::{LogPosition, StorageError};
 use std::fs::TryLockError;
@@ -116,6 +117,12 @@ pub enum TakeOverError {
 impl From<ReadError> for TakeOverError {
     fn from(error: ReadError) -> Self {
         Self::Contents(error.into())
+    }
+}
+
+impl From<LayoutError> for TakeOverError {
+    fn from(LayoutError { action, path, error }: LayoutError) -> Self {
+        Self::Io { action, path, error }
     }
 }
 
@@ -238,11 +245,11 @@ impl TakeOver {
     }
 
     fn member(&self) -> PathBuf {
-        self.data_dir.join("member")
+        self.data_dir.join(layout::MEMBER)
     }
 
     fn staging_dir(&self) -> PathBuf {
-        self.data_dir.join("member.new")
+        self.data_dir.join(layout::STAGED)
     }
 
     /// Whether the data dir belongs to etcd.
@@ -329,7 +336,7 @@ impl TakeOver {
                 error,
             })?;
         }
-        rename(&new, &member)
+        Ok(layout::rename_durably(&new, &member)?)
     }
 
     /// Renames the open store to `member`. The store is not in use yet.
@@ -475,8 +482,8 @@ impl PreparedTakeover {
         identity::bootstrap::record_wal_dir(&takeover.staging_dir(), takeover.wal_dir.as_deref());
         identity::save(&takeover.staging_dir(), &stored)?;
         identity::drop_in::set_note(&takeover.staging_dir(), database_note.as_deref())?;
-        let (member, aside) = (takeover.member(), free_name(&takeover.data_dir));
-        move_aside::move_aside(&member, &aside)?;
+        layout::give_to_owner(&takeover.staging_dir())?;
+        let aside = move_aside::move_aside(&takeover.data_dir)?;
         takeover.rename_open_store(&opened)?;
         takeover.set_segments_aside();
         let member_id = format!("{:x}", stored.member_id);
@@ -526,37 +533,17 @@ fn stored(log: &Log, cluster: &Cluster) -> Result<StoredIdentity, TakeOverError>
 
 /// Returns the directories moved aside earlier: `member.etcd`, then with a number.
 fn aside(data_dir: &Path) -> impl Iterator<Item = PathBuf> {
-    names(data_dir).take_while(|path| path.exists())
-}
-
-fn free_name(data_dir: &Path) -> PathBuf {
-    names(data_dir).find(|path| !path.exists()).expect("some suffix is unused")
-}
-
-fn names(data_dir: &Path) -> impl Iterator<Item = PathBuf> {
-    let names = std::iter::once("member.etcd".to_owned())
-        .chain((2..).map(|number| format!("member.etcd.{number}")));
-    names.map(|name| data_dir.join(name))
-}
-
-fn rename(from: &Path, to: &Path) -> Result<(), TakeOverError> {
-    let renamed = std::fs::rename(from, to)
-        .and_then(|()| sync_directory(to.parent().unwrap_or(Path::new("."))));
-    renamed.map_err(|error| TakeOverError::Io { action: "rename", path: from.into(), error })
+    let paths = layout::numbered(&Aside::Etcd.name()).map(|name| data_dir.join(name));
+    paths.take_while(|path| path.exists())
 }
 
 /// Removes staged data, unless it is the only complete member.
 fn discard(path: &Path) -> Result<(), TakeOverError> {
     let complete = identity::exists(path);
-    if complete && !path.with_file_name("member").is_dir() {
+    if complete && !path.with_file_name(layout::MEMBER).is_dir() {
         return Ok(());
     }
-    match std::fs::remove_dir_all(path) {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => {
-            Err(TakeOverError::Io { action: "remove", path: path.into(), error })
-        }
-        _ => Ok(()),
-    }
+    Ok(layout::remove_tree(path)?)
 }
 
 #[cfg(test)]

@@ -5,31 +5,33 @@
 //! final name only when it is complete and durable. The original is removed last, so a crash at any
 //! point leaves at least one whole copy.
 
-use super::{TakeOverError, failed, rename};
+use super::{TakeOverError, failed};
 use rusd_storage::engine::sync_directory;
+use rusd_storage::layout::{self, Aside};
 use std::fs::{self, File};
 use std::io;
 use std::os::unix::fs::{MetadataExt, chown};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
-/// Renames the directory `member` to `aside`, which must not exist.
-pub(super) fn move_aside(member: &Path, aside: &Path) -> Result<(), TakeOverError> {
-    match rename(member, aside) {
-        Err(TakeOverError::Io { error, .. }) if error.kind() == io::ErrorKind::CrossesDevices => {
-            move_by_links(member, aside)
+/// Moves `member` aside, and returns its new path.
+pub(super) fn move_aside(data_dir: &Path) -> Result<PathBuf, TakeOverError> {
+    match layout::move_aside(data_dir, Aside::Etcd) {
+        Err(failure) if failure.error.kind() == io::ErrorKind::CrossesDevices => {
+            let aside = Aside::Etcd.next_path(data_dir);
+            move_by_links(&data_dir.join(layout::MEMBER), &aside).map(|()| aside)
         }
-        renamed => renamed,
+        moved => Ok(moved?),
     }
 }
 
 fn move_by_links(member: &Path, aside: &Path) -> Result<(), TakeOverError> {
-    let partial = aside.with_file_name("member.etcd.partial");
+    let partial = aside.with_file_name(layout::PARTIAL_MOVE);
     // An earlier attempt may have left it. If it stays, creating it fails.
     let _ = fs::remove_dir_all(&partial);
     // On a full disk it would take the space that etcd needs to start again.
     let clean_up = |_: &io::Error| drop(fs::remove_dir_all(&partial));
     link_tree(member, &partial).inspect_err(clean_up).map_err(failed("copy", member))?;
-    rename(&partial, aside)?;
+    layout::rename_durably(&partial, aside)?;
     fs::remove_dir_all(member).map_err(failed("remove", member))
 }
 

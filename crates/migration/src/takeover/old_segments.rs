@@ -1,9 +1,10 @@
 //! etcd's segments in `--wal-dir` move to `wal.etcd` there, once rusd has the member. Otherwise
 //! they would keep the member from starting with an emptied data dir, as for a replacement.
 
-use super::{TakeOver, TakeOverError, failed, rename};
+use super::{TakeOver, TakeOverError, failed};
 use rusd_etcdfiles::wal::{self, Log, Owner};
 use rusd_identity::StoredIdentity;
+use rusd_storage::layout::rename_durably;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::Path;
 
@@ -42,7 +43,7 @@ fn move_segments(directory: &Path) -> Result<(), TakeOverError> {
     for entry in std::fs::read_dir(directory).map_err(failed("list", directory))? {
         let entry = entry.map_err(failed("list", directory))?;
         if entry.path().extension().is_some_and(|extension| extension == "wal") {
-            rename(&entry.path(), &aside.join(entry.file_name()))?;
+            rename_durably(&entry.path(), &aside.join(entry.file_name()))?;
         }
     }
     tracing::info!(aside = %aside.display(), "moved etcd's old WAL segments aside");

@@ -19,6 +19,7 @@ use rusd_gocompat::shell_quote;
 use rusd_identity as identity;
 use rusd_snapshot::contents;
 use rusd_storage::engine::{free_bytes, sync_directory};
+use rusd_storage::layout::{Aside, MEMBER, SWAP, TO_ETCD, free_name, rename_durably};
 use rusd_storage::markers;
 use serde::{Deserialize, Serialize};
 use std::fs::{self, File, Metadata, TryLockError};
@@ -26,10 +27,6 @@ use std::io::{self, ErrorKind, Write};
 use std::os::unix::fs::{MetadataExt, lchown};
 use std::path::{Path, PathBuf};
 
-const STAGING: &str = "member.to-etcd";
-const KEPT: &str = "member.rusd";
-/// The third name of an exchange by three renames, where it can't be atomic.
-const SWAP: &str = "member.swap";
 /// In `--wal-dir`: the segments that were there before.
 const OLD_WAL: &str = "wal.etcd";
 
@@ -82,8 +79,8 @@ impl DataDir {
     pub fn new(root: &Path, wal_dir: Option<&Path>) -> Self {
         let resolve = |path: &Path| path.canonicalize().unwrap_or_else(|_| path.into());
         let root = resolve(root);
-        let member = root.join("member");
-        let staging = root.join(STAGING);
+        let member = root.join(MEMBER);
+        let staging = root.join(TO_ETCD);
         let wal = wal_dir.map_or_else(|| member.join("wal"), resolve);
         let staged_wal = wal
             .strip_prefix(&member)
@@ -140,7 +137,9 @@ impl DataDir {
     pub fn receipt(&self) -> Option<Receipt> {
         let receipt =
             serde_json::from_slice(&fs::read(self.member.join(markers::FROM_RUSD)).ok()?).ok();
-        receipt.filter(|it: &Receipt| it.kept.starts_with(KEPT) && !it.kept.contains('/'))
+        receipt.filter(|it: &Receipt| {
+            it.kept.starts_with(&Aside::Rusd.name()) && !it.kept.contains('/')
+        })
     }
 
     /// Returns the receipt, unless a leader of etcd has reached this member.
@@ -152,7 +151,7 @@ impl DataDir {
 
     /// Returns a name for rusd's files.
     pub fn free_name(&self) -> String {
-        free_name(&self.root, KEPT)
+        free_name(&self.root, &Aside::Rusd.name())
     }
 
     /// Creates the directories for the database and the WAL, and returns them.
@@ -313,12 +312,6 @@ pub fn last_entry(log: &Log) -> Result<(u64, u64), WalError> {
     Ok(last.map_or((log.snapshot().term, log.snapshot().index), |entry| (entry.term, entry.index)))
 }
 
-pub fn free_name(parent: &Path, name: &str) -> String {
-    let numbered = (2..).map(|number| format!("{name}.{number}"));
-    let mut names = std::iter::once(name.to_owned()).chain(numbered);
-    names.find(|name| !parent.join(name).exists()).expect("some suffix is unused")
-}
-
 /// Syncs the directories of a tree, and gives it to the member's user, from the bottom up.
 fn hand_over(path: &Path, owner: &Metadata) -> io::Result<()> {
     let metadata = fs::symlink_metadata(path)?;
@@ -343,8 +336,7 @@ fn create_directory(path: &Path) -> Result<(), ToEtcdError> {
 }
 
 pub fn rename(from: &Path, to: &Path) -> Result<(), ToEtcdError> {
-    fs::rename(from, to).map_err(failed("rename", from))?;
-    sync(to.parent().expect("a name in a directory"))
+    rename_durably(from, to).map_err(|it| failed(it.action, &it.path)(it.error))
 }
 
 fn sync(directory: &Path) -> Result<(), ToEtcdError> {

@@ -1,6 +1,7 @@
 //! Finds mounts and symbolic links in a data dir. Nothing here writes.
 
 use super::error::{ToEtcdError, failed};
+use rusd_storage::layout::Aside;
 use std::fs;
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
@@ -52,7 +53,7 @@ fn list(directory: &Path) -> Result<Vec<PathBuf>, ToEtcdError> {
 pub fn originals(root: &Path) -> Result<Vec<PathBuf>, ToEtcdError> {
     let mut all = list(root)?;
     all.retain(|path| {
-        path.file_name().is_some_and(|name| name.as_encoded_bytes().starts_with(b"member.etcd"))
+        path.file_name().is_some_and(|name| name.to_string_lossy().starts_with(&Aside::Etcd.name()))
     });
     Ok(all)
 }

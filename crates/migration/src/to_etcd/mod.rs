@@ -26,7 +26,6 @@ mod wal_dir;
 pub use directory::check_start;
 pub use error::{Obstacle, StartRefusal, ToEtcdError};
 
-pub(crate) use directory::free_name;
 use directory::{DataDir, Receipt};
 pub(crate) use layout::check_movable;
 use numbering::Numbering;
@@ -39,6 +38,7 @@ use rusd_storage::cluster::IMPORTS_BEGIN;
 use rusd_storage::command::AlarmType;
 use rusd_storage::command::MemberRole;
 use rusd_storage::command::state::Image;
+use rusd_storage::layout::foreign::forget_other_members;
 use rusd_storage::progress::ProgressTracker;
 use rusd_storage::raft::{self, OpenedStore};
 use rusd_storage::transfer::PinnedState;
@@ -234,6 +234,7 @@ impl ToEtcd<'_> {
         }
         summary.database_bytes = database::write(self, source, &snap.join("db"))?;
         let HardState { term, vote, .. } = source.hard_state;
+        forget_other_members(&directory.root, Some(source.owner.member));
         let kept = directory.free_name();
         let path = self.data_dir.join(&kept);
         let version = self.version.into();

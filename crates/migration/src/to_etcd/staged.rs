@@ -7,16 +7,12 @@
 //! | complete | the directory that it was to replace | `member.new` is moved aside |
 //! | complete | perhaps created since, by a start of etcd | refused |
 
-use super::directory::{DataDir, free_name, remove, rename};
+use super::directory::{DataDir, remove, rename};
 use super::error::{ToEtcdError, failed};
 use super::layout;
 use rusd_identity as identity;
+use rusd_storage::layout::{Aside, ETCD_SNAPSHOT, STAGED};
 use std::path::{Path, PathBuf};
-
-const STAGED: &str = "member.new";
-const ABANDONED: &str = "member.abandoned";
-/// A live takeover's snapshot of etcd.
-const SNAPSHOT: &str = "member.snapshot";
 
 /// Returns the directory that has the member's current data.
 pub fn current(directory: &DataDir) -> Result<PathBuf, ToEtcdError> {
@@ -43,11 +39,11 @@ pub fn settle(directory: &DataDir) -> Result<(), ToEtcdError> {
         remove(&directory.member)?;
         rename(&staged, &directory.member)?;
     } else if is_complete(&staged)? {
-        rename(&staged, &root.join(free_name(root, ABANDONED)))?;
+        rename(&staged, &Aside::Abandoned.next_path(root))?;
     }
     if directory.holds_etcd() || identity::exists(&directory.member) {
         remove(&staged)?;
-        remove(&root.join(SNAPSHOT))?;
+        remove(&root.join(ETCD_SNAPSHOT))?;
     }
     Ok(())
 }

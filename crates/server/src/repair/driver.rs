@@ -15,15 +15,13 @@ use rusd_config::Config;
 use rusd_identity::repair_record::Trust;
 use rusd_network::{fetch_state, pb, tick};
 use rusd_storage::engine::Engine;
+use rusd_storage::layout;
 use rusd_storage::transfer::Received;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Instant;
 use tokio::sync::oneshot;
-
-/// In the data dir. It has the states that were replaced on a person's word.
-const KEPT_DIRECTORY: &str = "replaced";
 
 pub(super) struct Driver<'a> {
     pub config: &'a Config,
@@ -267,7 +265,7 @@ impl Driver<'_> {
 
     async fn keep_copy(&self) -> Result<PathBuf, TaskError> {
         let directory = BackupDir {
-            directory: self.config.data_dir.join(KEPT_DIRECTORY),
+            directory: self.config.data_dir.join(layout::REPLACED),
             data_dir: self.config.data_dir.clone(),
             cluster_id: self.identity.cluster_id,
             member_id: self.me(),

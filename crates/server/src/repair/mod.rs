@@ -20,8 +20,8 @@ mod startup;
 mod survey;
 mod unblock;
 
+pub use replace::finish_replacement;
 pub(crate) use replace::serve_replace;
-pub use replace::{SUCCESSOR_DIR, finish_replacement};
 pub use startup::StartupRepair;
 pub(crate) use unblock::serve_value;
 

@@ -25,17 +25,13 @@ use rusd_network::{CallError, Client, TrafficClass, pb};
 use rusd_storage::StorageError;
 use rusd_storage::command::change_member::Change;
 use rusd_storage::command::{MemberRecord, MemberRole};
-use rusd_storage::engine::{lock, sync_directory, write_durably};
+use rusd_storage::engine::{lock, write_durably};
+use rusd_storage::layout::{self, Aside};
 use rusd_storage::markers;
 use std::fmt::Display;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
-use std::{fs, io};
 use tonic::{Code, Status};
-
-const DAMAGED_DIR: &str = "member.damaged";
-/// Where the next member of a data dir is prepared.
-pub const SUCCESSOR_DIR: &str = "member.rejoin";
 
 fn failed(path: &Path, detail: impl Display) -> StorageError {
     StorageError::Io { action: "replace", path: path.into(), detail: detail.to_string() }
@@ -48,19 +44,11 @@ fn failed(path: &Path, detail: impl Display) -> StorageError {
 /// An I/O error.
 pub fn finish_replacement(config: &Config) -> Result<(), StorageError> {
     let member = member_dir(config);
-    let successor = config.data_dir.join(SUCCESSOR_DIR);
+    let successor = config.data_dir.join(layout::SUCCESSOR);
     if !rusd_identity::exists(&successor) || member.exists() {
         return Ok(());
     }
-    let renamed = fs::rename(successor, &member).and_then(|()| sync_directory(&config.data_dir));
-    renamed.map_err(|error| failed(&member, error))
-}
-
-fn remove_if_present(path: &Path) -> Result<(), StorageError> {
-    match fs::remove_dir_all(path) {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(failed(path, error)),
-        _ => Ok(()),
-    }
+    Ok(layout::rename_durably(&successor, &member)?)
 }
 
 impl StartupRepair<'_> {
@@ -87,16 +75,15 @@ impl StartupRepair<'_> {
         let members = self.ask_leader(request).await?.members.into_iter().map(initial_member);
         let stored =
             StoredIdentity::of_running_cluster(id, self.stored.cluster_id, members.collect());
-        let successor = self.config.data_dir.join(SUCCESSOR_DIR);
-        let aside = self.config.data_dir.join(DAMAGED_DIR);
-        remove_if_present(&successor)?;
+        let successor = self.config.data_dir.join(layout::SUCCESSOR);
+        layout::remove_tree(&successor)?;
         rusd_identity::create(&successor, &stored).map_err(|error| failed(&successor, error))?;
         let note = rusd_identity::drop_in::note_of(self.config);
         rusd_identity::drop_in::set_note(&successor, note.as_deref())
             .map_err(|error| failed(&successor, error))?;
         self.record.of_successor().save(&successor)?;
-        remove_if_present(&aside)?;
-        fs::rename(&self.directory, &aside).map_err(|error| failed(&aside, error))?;
+        layout::give_to_owner(&successor)?;
+        let aside = layout::move_aside(&self.config.data_dir, Aside::Damaged)?;
         finish_replacement(self.config)?;
         tracing::warn!(
             local_member_id = format!("{id:x}"),

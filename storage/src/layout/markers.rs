@@ -27,7 +27,7 @@ pub const PROMOTION: &str = "PROMOTION";
 pub const JOINED: &str = "JOINED";
 /// On Kubernetes: the member has started without having reached its cluster.
 pub const FOUNDING: &str = "FOUNDING";
-/// Under Bitnami's chart: the snapshot that all pods restore. It stays until the member serves.
+/// On Kubernetes: the snapshot or point that all pods restore. It stays until the member serves.
 pub const AGREED_SNAPSHOT: &str = "AGREED_SNAPSHOT";
 /// The revision at which the member was fenced.
 pub const LAST_REVISION: &str = "LAST_REVISION";
