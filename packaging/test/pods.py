@@ -289,11 +289,11 @@ def test_continuous_backup():
     install(f"backup.restore.point={point}")
     for pod in pods[:2]:
         pod.start()
-    until("two pods without data have restored the point", lambda: all(pod.probe("readinessProbe") for pod in pods[:2]))
-    put("after", "x")
+    until("two pods without data wait for the word of the third", lambda: all(logged("once all say that they have no data", pods[:2])))
+    assert not any(logged("rusd join: restoring", pods))
     pods[2].start()
-    until("a late pod joins them", lambda: cluster.is_ready() and greeting_is_there() and has("before") and has("after"))
-    assert logged("rusd join: restoring", pods) == [True, True, False]
+    until("all have restored the point", lambda: cluster.is_ready() and greeting_is_there() and has("before"))
+    put("after", "x")
 
     take_down(pods[1:2], True)
     pods[1].start()

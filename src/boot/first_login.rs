@@ -1,8 +1,9 @@
-//! Enables authentication in a new cluster, before any member opens its client ports.
+//! Enables authentication if the member was given root's password, before it opens its client
+//! ports.
 //!
 //! Every member does this at its start, and each step may be repeated. So it does not matter which
-//! of them is first, or fails in between. A cluster that is in use is left alone, because its
-//! clients may have no password.
+//! of them is first, or fails in between. A cluster that is in use is closed too, as by Bitnami's
+//! image: an operator who asks for a password must not be left with an open cluster.
 
 use rusd_frontend::grpc::Api;
 use rusd_server::requests::principal::Principal;
@@ -15,13 +16,9 @@ use std::time::Duration;
 
 const RETRY_DELAY: Duration = Duration::from_millis(500);
 
-/// Whether authentication is off in a cluster that has never had a key, or that its pods have just
-/// restored.
+/// Whether authentication is asked for, and off.
 pub fn is_due(server: &Server) -> bool {
-    server.config.root_login.is_some()
-        && !server.state.auth().is_enabled()
-        && (server.state.store().revision() <= 1
-            || server.config.data_dir.join(AGREED_SNAPSHOT).exists())
+    server.config.root_login.is_some() && !server.state.auth().is_enabled()
 }
 
 /// Returns once clients may be served. The member must have caught up.
@@ -43,6 +40,9 @@ pub async fn set_up(api: &Api) {
 
 async fn enable_if_due(api: &Api, password: &str) {
     let server = &api.server;
+    if is_due(server) {
+        tracing::info!("enabling authentication, because root's password is set");
+    }
     while is_due(server) {
         if let Err(error) = take_step(api, password).await {
             // A rejection means that another member was faster.
@@ -52,26 +52,31 @@ async fn enable_if_due(api: &Api, password: &str) {
             tokio::time::sleep(RETRY_DELAY).await;
         }
     }
-    if !server.state.auth().is_enabled() {
-        tracing::warn!(
-            "ETCD_ROOT_PASSWORD is set, but this cluster is in use without authentication, and \
-             stays open to anyone. To close it, run `etcdctl user add root` and `etcdctl auth enable`"
-        );
-    }
 }
 
 async fn take_step(api: &Api, password: &str) -> Result<(), Error> {
-    let auth = api.server.state.auth();
-    let command = match auth.user(ROOT).map(|user| user.roles().iter().any(|role| role == ROOT)) {
+    let (auth, passwords) = (api.server.state.auth(), &api.access.passwords);
+    let command = match auth.user(ROOT) {
         None => Command::UserAdd(command::UserAdd {
             name: ROOT.into(),
-            password_hash: api.access.passwords.hash(password.into()).await?.into(),
+            password_hash: passwords.hash(password.into()).await?.into(),
             no_password: false,
         }),
-        Some(false) => {
+        Some(user) if !user.roles().iter().any(|role| role == ROOT) => {
             Command::UserGrantRole(command::UserGrantRole { user: ROOT.into(), role: ROOT.into() })
         }
-        Some(true) => Command::AuthEnable(command::AuthEnable {}),
+        // It may have been added without a password, and then cannot be given one.
+        Some(user) if user.password_hash().is_empty() => {
+            Command::UserDelete(command::UserDelete { name: ROOT.into() })
+        }
+        // With an earlier password, the chart's hooks would be locked out.
+        Some(user) if !passwords.verify(ROOT, user.password_hash(), password.into()).await? => {
+            Command::UserChangePassword(command::UserChangePassword {
+                name: ROOT.into(),
+                password_hash: passwords.hash(password.into()).await?.into(),
+            })
+        }
+        Some(_) => Command::AuthEnable(command::AuthEnable {}),
     };
     api.server.propose.submit(command, &Principal::member()).await.map(drop)
 }

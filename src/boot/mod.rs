@@ -36,6 +36,9 @@ mod tasks;
 #[cfg(feature = "cli")]
 mod waiting_pod;
 
+#[cfg(feature = "cli")]
+pub(crate) use process::reexec;
+
 pub use assemble::start_consensus;
 use assemble::{InitialState, StoreSource, assemble};
 use listeners::{Listeners, WaitingPort};
@@ -66,6 +69,7 @@ use rusd_server::consensus::{StartError, peer_diagnosis};
 use rusd_server::incarnation;
 use rusd_server::repair::Condition;
 use rusd_storage::StorageError;
+use rusd_storage::layout;
 use rusd_storage::types::LogPosition;
 use rusd_transport::{Dialer, Port};
 use shutdown::shut_down;
@@ -199,7 +203,7 @@ pub(crate) fn prepare(config: &Config) -> Result<TlsSetup, BootError> {
     if let Some(backup) = &config.backups.continuous {
         Archive::check_settings(&backup.access)?;
         // On a later start, a missing directory may be a volume that is not mounted.
-        if rusd_server::continuous::saved_hold(&config.data_dir.join("member")).is_none() {
+        if rusd_server::continuous::saved_hold(&config.data_dir.join(layout::MEMBER)).is_none() {
             Archive::create_directory(&backup.access);
         }
     }
@@ -486,6 +490,12 @@ async fn serve_clients(
     };
     let before_ready = async {
         needs_ports_early(server, committed).await;
+        if first_login::is_due(server) {
+            tracing::warn!(
+                "the client ports stay closed until a quorum has enabled authentication. To reach \
+                 this member without one, start it without ETCD_ROOT_PASSWORD"
+            );
+        }
         wait_for(|| !first_login::is_due(server)).await;
         open_ports();
         if server.consensus.is_standby() {

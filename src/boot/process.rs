@@ -76,7 +76,7 @@ pub fn stop_signal() -> Result<CancellationToken, BootError> {
 }
 
 /// Replaces this process with a new one, with the same arguments. Returns only on failure.
-fn reexec() -> std::io::Error {
+pub(crate) fn reexec() -> std::io::Error {
     rusd_logging::flush();
     let mut command = match rusd_sys::system().executable() {
         Ok(path) => Command::new(path),

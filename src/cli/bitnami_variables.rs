@@ -1,13 +1,15 @@
 //! The variables that Bitnami's chart sets beyond etcd's own. Hooks and members read them.
 
-use rusd_config::Login;
+use rusd_config::{Login, Notice};
 use rusd_ops::admin::Admin;
 use std::fs;
 
 pub type Outcome<T = ()> = Result<T, Box<dyn std::error::Error>>;
 
 /// The hooks read these, so a member must not report them as unknown.
-const SUPPORTED: [&str; 12] = [
+const SUPPORTED: [&str; 14] = [
+    "ETCD_DISABLE_PRESTOP",
+    "ETCD_DISABLE_STORE_MEMBER_ID",
     "ETCD_ON_K8S",
     "ETCD_CLUSTER_DOMAIN",
     "ETCD_ROOT_PASSWORD",
@@ -104,7 +106,7 @@ impl Variables {
         Ok(())
     }
 
-    fn root_password(&self) -> Outcome<Option<String>> {
+    pub fn root_password(&self) -> Outcome<Option<String>> {
         let password = match (self.text("ETCD_ROOT_PASSWORD_FILE"), self.text("ETCD_ROOT_PASSWORD"))
         {
             ("", "") => return Ok(None),
@@ -121,7 +123,30 @@ impl Variables {
         Ok(Some(password))
     }
 
-    pub fn has_tls(&self) -> bool {
+    /// A warning if root's password has more than its file shows. It must stay as it is, because
+    /// the chart's clients read the same file.
+    pub fn password_notice(&self) -> Option<Notice> {
+        let subject = "ETCD_ROOT_PASSWORD_FILE";
+        let is_read = self.is_on("ETCD_RUSD_DROP_IN") && !self.text(subject).is_empty();
+        let password = self.root_password().ok()?.filter(|_| is_read)?;
+        rusd_gocompat::has_invisible_end(&password).then(|| Notice {
+            warn: true,
+            message: format!(
+                "{subject} begins or ends with whitespace, which is part of root's password"
+            ),
+            subject: subject.into(),
+            advice: Some(
+                "save the file without spaces, a carriage return or a byte order mark".into(),
+            ),
+        })
+    }
+
+    /// The client URL of a pod, for the jobs, which the chart does not tell the port.
+    pub fn client_url(&self, host: &str) -> String {
+        format!("{}://{host}:2379", if self.has_tls() { "https" } else { "http" })
+    }
+
+    fn has_tls(&self) -> bool {
         self.is_on("ETCD_AUTO_TLS") || !self.text("ETCD_CERT_FILE").is_empty()
     }
 
@@ -181,5 +206,19 @@ fn a_member_refuses_security_that_it_would_not_have() {
         "ETCD_CFG_CLIENT_TRANSPORT_SECURITY_CERT_FILE=x",
     ] {
         assert_eq!(take(refused), None, "{refused}");
+    }
+}
+
+#[test]
+fn whitespace_at_an_end_of_the_password_is_reported() {
+    let file = tempfile::NamedTempFile::new().expect("a file");
+    let path = file.path().to_string_lossy().into_owned();
+    let all = [("ETCD_RUSD_DROP_IN", "true".into()), ("ETCD_ROOT_PASSWORD_FILE", path)];
+    let variables = Variables(all.map(|(name, value)| (name.into(), value)).into());
+    for (text, warns) in
+        [("a b\n", false), ("a\r\n", true), ("a \n", true), ("\ta", true), ("\u{feff}a", true)]
+    {
+        fs::write(file.path(), text).expect("written");
+        assert_eq!(variables.password_notice().is_some(), warns, "{text:?}");
     }
 }

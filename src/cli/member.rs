@@ -19,10 +19,14 @@ pub fn run(
     is_orchestrated: bool,
 ) -> ExitCode {
     let mut variables = super::bitnami_variables::Variables(environment.to_vec());
+    let notice = variables.password_notice();
     let root_login = variables.take_for_member();
     match Flags::read(arguments, &variables.0) {
-        Ok(flags) => match root_login {
-            Ok(root_login) => serve(&flags, is_orchestrated, root_login),
+        Ok(mut flags) => match root_login {
+            Ok(root_login) => {
+                flags.notices.extend(notice);
+                serve(&flags, is_orchestrated, root_login)
+            }
             Err(error) => reject_config(&error.to_string(), None),
         },
         Err(ParseError::Help) => help::show_for(arguments),

@@ -31,6 +31,7 @@ mod help;
 mod join;
 mod member;
 mod native;
+mod pod;
 mod pod_snapshots;
 mod proxy;
 mod records;

@@ -1,7 +1,7 @@
 //! `rusd send-snapshot` and `rusd stage-restore`: move snapshots out of and into a pod through
 //! `kubectl exec`. The image has no `tar`, which `kubectl cp` needs, and a pod's member can't be
 //! stopped for a restore, so `rusd join` restores a staged snapshot at the next start. It also
-//! restores the point of a continuous backup from which the chart starts a new cluster.
+//! checks the point of a continuous backup from which the chart starts a new cluster.
 
 use super::restore::bump_arg;
 use super::restore_point::given_bump;
@@ -16,14 +16,14 @@ use rusd_backup::restore::BUMP_STEP;
 use rusd_config::Config;
 use rusd_ctl::utl::DataFiles;
 use rusd_ops::admin::Admin;
+use rusd_storage::layout;
 use std::fs::{self, File};
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::Duration;
 
-/// Subdirectory of the data directory with a staged restore: the two files below.
-const STAGED_DIR: &str = "restore.staged";
+/// A staged restore consists of this file and the next.
 const SNAPSHOT_FILE: &str = "snapshot.db";
 /// Holds `--bump-revision`, or nothing. It is written last, so it also marks the snapshot as
 /// complete.
@@ -72,7 +72,9 @@ fn failure(error: &io::Error) -> ExitCode {
 
 pub fn send(matches: &ArgMatches) -> ExitCode {
     // The volume is the only writable place in a pod.
-    let path = data_dir(matches).join(format!("snapshot.{}", std::process::id()));
+    remove_abandoned_snapshots(data_dir(matches));
+    let name = format!("{}{}", layout::OUTGOING_SNAPSHOT, std::process::id());
+    let path = data_dir(matches).join(name);
     let opened = Admin::in_pod()
         .save_snapshot(&path)
         .map_err(io::Error::other)
@@ -87,8 +89,23 @@ pub fn send(matches: &ArgMatches) -> ExitCode {
     }
 }
 
+/// Removes what a killed `send-snapshot` has left. Each file is as large as the store.
+fn remove_abandoned_snapshots(data_dir: &Path) {
+    for entry in fs::read_dir(data_dir).into_iter().flatten().flatten() {
+        let name = entry.file_name().to_string_lossy().into_owned();
+        let sender =
+            name.strip_prefix(layout::OUTGOING_SNAPSHOT).map(|it| it.trim_end_matches(".part"));
+        if sender
+            .is_some_and(|id| id.parse::<u32>().is_ok() && !Path::new("/proc").join(id).exists())
+        {
+            // The next run tries again.
+            let _ = fs::remove_file(entry.path());
+        }
+    }
+}
+
 pub fn stage(matches: &ArgMatches) -> ExitCode {
-    let staged = data_dir(matches).join(STAGED_DIR);
+    let staged = data_dir(matches).join(layout::STAGED_RESTORE);
     if let Err(error) = discard(&staged) {
         return failure(&error);
     }
@@ -148,7 +165,7 @@ fn discard(staged: &Path) -> io::Result<()> {
 /// # Errors
 /// The staged files can't be deleted, so that a later start would restore them again.
 pub fn restore_staged(data_dir: &Path, flags: &[String]) -> io::Result<()> {
-    let staged = data_dir.join(STAGED_DIR);
+    let staged = data_dir.join(layout::STAGED_RESTORE);
     let Ok(bump) = fs::read_to_string(staged.join(BUMP_FILE)) else { return Ok(()) };
     let age = fs::metadata(staged.join(BUMP_FILE))?.modified()?.elapsed().unwrap_or_default();
     let file = staged.join(SNAPSHOT_FILE).to_string_lossy().into_owned();
@@ -172,19 +189,14 @@ pub fn restore_staged(data_dir: &Path, flags: &[String]) -> io::Result<()> {
     rusd_storage::engine::sync_directory(data_dir)
 }
 
-/// Restores a `--to-point` of the backup at `url`, for a member without data that found no cluster.
+/// Checks a `--to-point` of a backup, for a member without data that found no cluster.
 ///
 /// The setting may be left over, and the other members only unreachable. A cluster that has started
 /// from the point has uploaded its start revision, so its own backup shows that the point is used.
 ///
 /// # Errors
-/// The point has been used, or can't be restored. Nothing was changed.
-pub fn restore_point(
-    config: &Config,
-    flags: &[String],
-    url: &str,
-    point: &str,
-) -> Result<(), String> {
+/// The point has been used, or the backup cannot be listed.
+pub fn check_point(config: &Config, point: &str) -> Result<(), String> {
     let start = RestorePoint::parse(point)
         .ok_or(format!("{point:?} is not a point that `rusd restore URL --dry-run` has printed"))?
         .start;
@@ -202,20 +214,12 @@ pub fn restore_point(
             config.name
         ));
     }
-    // `rusd restore` would give a new directory to the volume's owner, which only root may do.
-    let created = rusd_sys::private_directory(&config.data_dir);
-    created.map_err(|error| format!("create {}: {error}", config.data_dir.display()))?;
-    print_stderr(&format!("rusd join: restoring {point} from {url}\n"));
-    let mut arguments = vec!["restore", "--other-members", "--to-point", point, url];
-    arguments.extend(flags.iter().map(String::as_str));
-    let output = rusd(&arguments).map_err(|error| error.to_string())?;
-    print_stderr(&format!("rusd join: {output}\n"));
     Ok(())
 }
 
 /// Runs an offline command, and returns its output for the log. It gets its own process, so that
 /// the member that starts afterwards inherits neither its logger nor its memory.
-pub fn rusd(arguments: &[&str]) -> io::Result<String> {
+fn rusd(arguments: &[&str]) -> io::Result<String> {
     let output = std::env::current_exe()
         .and_then(|binary| std::process::Command::new(binary).args(arguments).output())
         .map_err(|error| io::Error::other(format!("failed to run rusd: {error}")))?;

@@ -59,6 +59,12 @@ pub fn shell_quote(word: impl Display) -> String {
     format!("$'{}'", escaped.collect::<String>())
 }
 
+/// Whether a text begins or ends with whitespace or a byte order mark, which an editor does not
+/// show.
+pub fn has_invisible_end(text: &str) -> bool {
+    text.trim_matches(|it: char| it.is_whitespace() || it == '\u{feff}') != text
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -12,7 +12,7 @@ mod quote;
 mod url;
 
 pub use duration::{DurationError, format_duration, format_nanos, parse_duration};
-pub use escape::{escape_json, escape_unprintable, shell_quote};
+pub use escape::{escape_json, escape_unprintable, has_invisible_end, shell_quote};
 pub use iec::iec_bytes;
 pub use numbers::{
     NumError, NumErrorKind, format_size, parse_bool, parse_int, parse_size, parse_uint,

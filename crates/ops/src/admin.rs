@@ -4,7 +4,9 @@
 
 use crate::members;
 use crate::status::{Inspector, Listing, MemberRole, PROBE_TIMEOUT, inspect_cluster};
-use rusd_client::pb::{Member, MemberAddRequest, MemberRemoveRequest};
+use rusd_client::pb::{
+    AuthStatusRequest, AuthStatusResponse, Member, MemberAddRequest, MemberRemoveRequest,
+};
 use rusd_ctl::args::{Arg, Command, CommandPath, DEFAULT_COMMAND};
 use rusd_ctl::client::{Client, Deadline, RpcError, method, quiet_client};
 use rusd_ctl::commands::{endpoint, snapshot};
@@ -188,12 +190,30 @@ impl Admin {
 
     /// Whether the member at this URL is ready, and its text. `None` if it does not respond.
     pub fn readiness(&self, url: &str) -> Option<(bool, String)> {
+        self.page(url, "/readyz")
+    }
+
+    /// What the pod at this URL waits for. A member that serves has no such page, and responds with
+    /// the text of its error.
+    pub fn rollout_page(&self, url: &str) -> Option<String> {
+        self.page(url, "/readyz/rollout").map(|(_, text)| text)
+    }
+
+    fn page(&self, url: &str, path: &str) -> Option<(bool, String)> {
         let asked = block_on(async {
             Ok::<_, Exit>(
-                endpoint::readiness(&self.invocation().settings().await?, url, "/readyz").await,
+                endpoint::readiness(&self.invocation().settings().await?, url, path).await,
             )
         });
         asked.ok()?
+    }
+
+    /// Whether the cluster has enabled authentication.
+    pub fn has_authentication(&self) -> Result<bool, AdminError> {
+        let status: AuthStatusResponse = self.request(async |client, deadline| {
+            client.call(method::AUTH_STATUS, AuthStatusRequest {}, deadline).await
+        })?;
+        Ok(status.enabled)
     }
 
     /// Saves a snapshot as `snapshot save` does.

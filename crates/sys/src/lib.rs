@@ -31,8 +31,8 @@ use linux::Linux as Native;
 #[cfg(target_os = "macos")]
 use macos::MacOs as Native;
 pub use posix::{
-    check_writable, effective_user, ignore_unused_signals, ignores_hangup, max_open_file_limit,
-    open_file_limit, private_directory, private_file, raise_open_file_limit,
+    as_user, become_user, check_writable, effective_user, ignore_unused_signals, ignores_hangup,
+    max_open_file_limit, open_file_limit, private_directory, private_file, raise_open_file_limit,
 };
 use std::collections::HashMap;
 use std::ffi::c_int;

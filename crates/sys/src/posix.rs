@@ -95,6 +95,27 @@ pub fn effective_user() -> u32 {
     rustix::process::geteuid().as_raw()
 }
 
+/// Makes this process, which is root, continue as a user and a group for good. It keeps its other
+/// groups, by which Kubernetes grants access to volumes.
+#[allow(unsafe_code)]
+pub fn become_user((user, group): (u32, u32)) -> io::Result<()> {
+    // rustix's calls would change only this thread.
+    // SAFETY: the calls take only numbers.
+    unsafe { check(libc::setgid(group)).and_then(|()| check(libc::setuid(user))) }
+}
+
+/// Runs `work` with the permissions of a user and a group, and then returns to being root. No other
+/// thread may use a file meanwhile.
+#[allow(unsafe_code)]
+pub fn as_user<T>((user, group): (u32, u32), work: impl FnOnce() -> T) -> io::Result<T> {
+    let own_group = rustix::process::getegid().as_raw();
+    // SAFETY: the calls take only numbers.
+    let changed = unsafe { check(libc::setegid(group)).and_then(|()| check(libc::seteuid(user))) };
+    let result = changed.map(|()| work());
+    // SAFETY: the same.
+    unsafe { check(libc::seteuid(0)).and_then(|()| check(libc::setegid(own_group))) }.and(result)
+}
+
 /// Tests whether this process may create a file in `directory`, without creating one.
 pub fn check_writable(directory: &Path) -> io::Result<()> {
     Ok(accessat(CWD, directory, Access::WRITE_OK | Access::EXEC_OK, AtFlags::EACCESS)?)

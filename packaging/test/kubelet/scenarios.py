@@ -121,10 +121,10 @@ def operations(release):
 def snapshots(release):
     """The snapshot job, the loss of all volumes, and a new release from that snapshot."""
     install(release, "disasterRecovery.enabled=true", "disasterRecovery.cronjob.schedule=0 0 29 2 *")
-    for job in ("older", "newer"):
+    for job in ("oldest", "older", "newer"):
         release.kubectl("create", "job", job, "--from=cronjob/etcd-snapshotter")
         release.kubectl("wait", f"job/{job}", "--for=condition=complete", f"--timeout={node.TIMEOUT_SECS}s")
-    [saved] = release.volume("etcd-snapshotter").iterdir()
+    [_, saved] = sorted(release.volume("etcd-snapshotter").iterdir())
     covered = list(release.acknowledged)
     with release.step("all pods deleted, and nothing restored"):
         until("a newer write", lambda: len(release.acknowledged) > len(covered))

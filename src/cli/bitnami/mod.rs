@@ -3,7 +3,7 @@
 //!
 //! | hook | when | what it does |
 //! |---|---|---|
-//! | `run`, or no command | a member's pod starts | `start.rs`, and then `rusd join` |
+//! | `run`, or no command | a member's pod starts | as `rusd join`, with the chart's snapshots |
 //! | `healthcheck` | a probe | asks its own member's `/readyz` |
 //! | `preupgrade` | before `helm upgrade`, from chart 11 | `rusd keep` |
 //! | `prestop` | a pod stops, up to chart 10 | removes the fourth member, or a later one |
@@ -11,20 +11,24 @@
 //! | `env` | the defragmentation job | prints etcdctl's variables for a shell |
 
 mod snapshots;
-mod start;
+mod user;
 
 use super::bitnami_variables::{Outcome, Variables};
-use super::{EXIT_FAILURE, join, print, print_stderr};
+use super::pod::{self, Chart, ChartKind, Source, membership};
+use super::{EXIT_FAILURE, join, member, print, print_stderr};
 use clap::{Arg, ArgMatches, Command};
 use rusd_config::{Config, Flags};
 use rusd_gocompat::shell_quote;
-use std::os::unix::process::CommandExt;
+use rusd_migration::takeover::TakeOver;
+use rusd_storage::layout;
+use std::collections::BTreeSet;
 use std::process::ExitCode;
 use std::time::Duration;
 
 /// A stopping pod cannot tell a scale-down from a restart. So this many members always stay, or
 /// else the deletion of all pods would leave a single copy of the data.
 const PERMANENT_MEMBERS: usize = 3;
+const PEER_PORT: &str = ":2380";
 
 pub fn command() -> Command {
     let hooks = ["run", "healthcheck", "preupgrade", "prestop", "snapshot", "env"];
@@ -42,9 +46,12 @@ pub fn run(matches: &ArgMatches) -> ExitCode {
 
 /// `flags` are those of the member, for the hook `run`.
 pub fn run_hook(hook: &str, flags: &[String]) -> ExitCode {
-    let variables = Variables(super::environment());
+    let mut variables = Variables(super::environment());
     let done = match hook {
-        "run" => start::run(&variables, flags),
+        "run" => match prepare_member(&mut variables, flags) {
+            Ok(()) => return member::run(flags, &variables.0, true),
+            Err(error) => Err(error),
+        },
         "healthcheck" => check_health(&variables),
         "preupgrade" => before_upgrade(&variables),
         "prestop" => before_stop(&variables),
@@ -72,8 +79,13 @@ fn config(variables: &Variables, flags: &[String]) -> Outcome<Config> {
     Ok(Config::new(&Flags::read(flags, &variables.0)?)?)
 }
 
-/// The client URLs of all pods. They differ from this pod's only in their first label.
-fn endpoints(config: &Config) -> Vec<String> {
+/// The client URLs of all pods. Unless they are given, they differ from this pod's only in their
+/// first label.
+fn endpoints(variables: &Variables, config: &Config) -> Vec<String> {
+    let given = variables.text(join::ENDPOINTS_VARIABLE);
+    if !given.is_empty() {
+        return given.split(',').map(String::from).collect();
+    }
     let own = format!("://{}.", config.name);
     let Some(url) = config.advertise_client_urls.iter().find(|url| url.contains(&own)) else {
         return config.advertise_client_urls.clone();
@@ -82,19 +94,46 @@ fn endpoints(config: &Config) -> Vec<String> {
     names.map(|name| url.replacen(&own, &format!("://{name}."), 1)).collect()
 }
 
-/// Replaces this process with another command of rusd, which reaches the cluster at `endpoints`.
-fn continue_as(
-    words: &[String],
-    variables: &Variables,
-    endpoints: &[String],
-    switches: &[&str],
-) -> Outcome {
-    let mut command = std::process::Command::new(std::env::current_exe()?);
-    command.args(words).envs(variables.for_clients()?);
+fn prepare_member(variables: &mut Variables, flags: &[String]) -> Outcome {
+    variables.check_support()?;
+    let mut has_run = config(variables, flags)?.join_existing;
     // With `existing`, a new pod could start only once all other new pods are members too.
-    command.env_remove("ETCD_INITIAL_CLUSTER_STATE");
-    command.env(join::ENDPOINTS_VARIABLE, endpoints.join(","));
-    Err(command.envs(switches.iter().map(|name| (name, "true"))).exec().into())
+    variables.0.retain(|(name, _)| name != "ETCD_INITIAL_CLUSTER_STATE");
+    let config = config(variables, flags)?;
+    user::claim_new_volume(variables, &config.data_dir)?;
+    snapshots::record_start(variables, TakeOver::new(&config).holds_etcd());
+    // A member with data must start even if the volume of the snapshots hangs.
+    if !config.data_dir.join(layout::MEMBER).exists()
+        && let Some(directory) = snapshots::overlooked(variables)
+    {
+        say(&format!(
+            "{} has snapshots, so no empty cluster is started. Set ETCD_SNAPSHOTS_DIR in \
+             extraEnvVars to the snapshotsDir of this release",
+            directory.display()
+        ));
+        has_run = true;
+    }
+    let mut others = endpoints(variables, &config);
+    others.retain(|url| !config.advertise_client_urls.contains(url));
+    let chosen_by = Variables(variables.0.clone());
+    let chart = Chart {
+        kind: ChartKind::Bitnami {
+            has_disaster_recovery: variables.is_on("ETCD_DISASTER_RECOVERY"),
+            has_password: variables.root_password()?.is_some(),
+        },
+        cluster: variables.admin(&others)?,
+        others,
+        may_replace: true,
+        has_run,
+        has_two_sites: false,
+        source: Box::new(move || {
+            let path = snapshots::choose(&chosen_by)?.map(|it| it.to_string_lossy().into_owned());
+            Ok(path.map(|path| Source { name: path.clone(), arguments: vec![path] }))
+        }),
+    };
+    let (data_dir, wal_dir) = (config.data_dir.clone(), config.wal_dir.clone());
+    pod::prepare(config, flags.to_vec(), chart)?;
+    user::become_owner(variables, &data_dir, wal_dir.as_deref())
 }
 
 /// It needs neither DNS nor a login, so that a failure of those restarts no member.
@@ -119,17 +158,27 @@ fn before_upgrade(variables: &Variables) -> Outcome {
     std::thread::sleep(Duration::from_secs(variables.number("ETCD_PREUPGRADE_START_DELAY", 0)?));
     let pods =
         variables.text("ETCD_INITIAL_CLUSTER").split(',').filter_map(|it| it.split_once('='));
-    let (mut words, endpoints): (Vec<String>, Vec<String>) =
-        pods.map(|(name, url)| (name.into(), url.into())).unzip();
-    if words.is_empty() {
+    let (names, endpoints): (BTreeSet<String>, Vec<String>) =
+        pods.map(|(name, url)| (name.into(), client_url(variables, url))).unzip();
+    if names.is_empty() {
         say("no pod will remain, so all members stay as they are");
         return Ok(());
     }
-    words.insert(0, "keep".into());
-    continue_as(&words, variables, &endpoints, &[])
+    Ok(join::keep_only(&variables.admin(&endpoints)?, &names)?)
+}
+
+/// Charts 11.0.0 and 11.0.1 give the job peer URLs instead.
+fn client_url(variables: &Variables, url: &str) -> String {
+    match membership::host_and_port(url).strip_suffix(PEER_PORT) {
+        Some(host) => variables.client_url(host),
+        None => url.into(),
+    }
 }
 
 fn before_stop(variables: &Variables) -> Outcome {
+    if variables.is_on("ETCD_DISABLE_PRESTOP") {
+        return Ok(());
+    }
     let config = config(variables, &[])?;
     let ordinal: usize = config.name.rsplit('-').next().unwrap_or_default().parse()?;
     // A member that is not converted yet must stay as etcd has left it.
@@ -137,5 +186,12 @@ fn before_stop(variables: &Variables) -> Outcome {
     let Some(stored) = stored.ok().flatten().filter(|_| ordinal >= PERMANENT_MEMBERS) else {
         return Ok(());
     };
-    Ok(join::remove(&variables.admin(&endpoints(&config))?, stored.member_id)?)
+    Ok(membership::remove(&variables.admin(&endpoints(variables, &config))?, stored.member_id)?)
+}
+
+#[test]
+fn the_upgrade_job_reaches_the_client_port_whichever_it_is_given() {
+    let tls = Variables(vec![("ETCD_CERT_FILE".into(), "cert.pem".into())]);
+    assert_eq!(client_url(&tls, "http://etcd-0.all:2380"), "https://etcd-0.all:2379");
+    assert_eq!(client_url(&tls, "http://etcd-0.all:12380"), "http://etcd-0.all:12380");
 }

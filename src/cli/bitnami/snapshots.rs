@@ -1,14 +1,15 @@
 //! The snapshots of `disasterRecovery` and `startFromSnapshot`.
 
 use super::{Outcome, Variables, say};
-use crate::cli::pod_snapshots::rusd;
+use rusd_backup::inspect::check_transfer;
 use rusd_storage::engine::sync_directory;
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
-/// The chart tells its job neither the number of members nor their port.
+/// The chart tells its job nothing about the number of members.
 const PODS_MAX: usize = 9;
-const CLIENT_PORT: u16 = 2379;
+/// Part of the name of a snapshot that is being saved.
+const UNVERIFIED: &str = ".unverified";
 /// Beside the periodic snapshots. It names the initial one, and the last of them before that.
 const STARTED_FILE: &str = ".started-from";
 
@@ -36,34 +37,51 @@ fn list(directory: &Path) -> Outcome<Vec<PathBuf>> {
     Ok(paths)
 }
 
-/// Saves a snapshot of a member that has a quorum. Old ones are deleted only once it is verified.
+/// Saves a snapshot of a member that has a quorum. As with the chart's own job, the limit counts
+/// the snapshots that stay beside the new one.
 pub fn save(variables: &Variables) -> Outcome {
     let kept = variables.number("ETCD_SNAPSHOT_HISTORY_LIMIT", 1)?.max(1) as usize;
-    let scheme = if variables.has_tls() { "https" } else { "http" };
     let (set, domain) = (variables.text("MY_STS_NAME"), variables.text("ETCD_CLUSTER_DOMAIN"));
     let directory = directory(variables);
     fs::create_dir_all(directory)?;
-    let path = directory.join(chrono::Utc::now().format("db-%F_%H-%M-%S").to_string());
-    let unverified = path.with_extension("unverified");
-    let save_from = |url: String| -> Outcome {
-        let member = variables.admin(&[url])?;
+    make_room(directory, kept)?;
+    super::user::leave_root_for_job(variables, directory)?;
+    let name = chrono::Utc::now().format("db-%F_%H-%M-%S").to_string();
+    // The chart's start script would restore any file whose name begins with `db-`.
+    let (path, unverified) =
+        (directory.join(&name), directory.join(format!("{UNVERIFIED}-{name}")));
+    let save_from = |host: &str| -> Outcome {
+        let member = variables.admin(&[variables.client_url(host)])?;
         member.members()?;
         member.save_snapshot(&unverified)?;
-        rusd(&["snapshot", "check", &unverified.to_string_lossy()])?;
+        check_transfer(&unverified)?;
         fs::rename(&unverified, &path)?;
         Ok(sync_directory(directory)?)
     };
     let is_saved = (0..PODS_MAX).any(|ordinal| {
-        let saved = save_from(format!("{scheme}://{set}-{ordinal}.{domain}:{CLIENT_PORT}"));
+        let saved = save_from(&format!("{set}-{ordinal}.{domain}"));
         let _ = fs::remove_file(&unverified);
         saved.map_err(|error| say(&format!("no snapshot of {set}-{ordinal}: {error}"))).is_ok()
     });
     if !is_saved {
-        return Err("no member gave a snapshot. The old ones are kept".into());
+        return Err("no member gave a snapshot. The newest old ones are kept".into());
     }
     say(&format!("saved {}", path.display()));
-    let older = list(directory)?.into_iter().rev().filter(|other| *other != path);
-    Ok(older.skip(kept - 1).try_for_each(fs::remove_file)?)
+    Ok(())
+}
+
+/// Removes what killed jobs have left, and all but the newest `kept` snapshots.
+fn make_room(directory: &Path, kept: usize) -> Outcome {
+    for entry in fs::read_dir(directory)? {
+        let entry = entry?;
+        let name = entry.file_name().to_string_lossy().into_owned();
+        // Release 0.5.0 puts the word at the end.
+        if name.starts_with(UNVERIFIED) || (name.starts_with("db-20") && name.contains(UNVERIFIED))
+        {
+            fs::remove_file(entry.path())?;
+        }
+    }
+    Ok(list(directory)?.into_iter().rev().skip(kept).try_for_each(fs::remove_file)?)
 }
 
 /// The snapshot from which a cluster starts if none of its pods has data.
@@ -93,7 +111,9 @@ pub fn overlooked(variables: &Variables) -> Option<PathBuf> {
             entries.filter(|it| it.file_type().is_ok_and(|it| it.is_dir())).map(|it| it.path());
         inner.find_map(|it| if list(&it).ok()?.is_empty() { below(&it) } else { Some(it) })
     }
-    variables.is_on("ETCD_DISASTER_RECOVERY").then(|| below(directory(variables)))?
+    let is_needed =
+        variables.is_on("ETCD_DISASTER_RECOVERY") && matches!(choose(variables), Ok(None));
+    is_needed.then(|| below(directory(variables)))?
 }
 
 /// The periodic snapshot that was the newest when the values first named this initial one.
@@ -146,4 +166,21 @@ fn a_disaster_leads_to_the_newest_snapshot_since_the_start() {
     fs::write(volume.path().join(newest), "").expect("a file");
     record_start(&variables, false);
     assert_eq!(choose(&variables).ok(), Some(Some(volume.path().join(newest))));
+}
+
+#[test]
+fn a_job_removes_only_old_snapshots_and_what_killed_jobs_have_left() {
+    let volume = tempfile::tempdir().expect("a directory");
+    let kept = [STARTED_FILE, "db-2027-01-02_00-00", "db-mine"];
+    let removed = [
+        "db-2027-01-01_00-00",
+        "db-2027-01-03_00-00-00.unverified.part",
+        ".unverified-db-2027.part",
+    ];
+    for name in kept.iter().chain(&removed) {
+        fs::write(volume.path().join(name), "").expect("a file");
+    }
+    make_room(volume.path(), 1).expect("a healthy disk");
+    assert!(kept.iter().all(|name| volume.path().join(name).exists()));
+    assert_eq!(fs::read_dir(volume.path()).expect("it lists").count(), kept.len());
 }

@@ -1,6 +1,6 @@
 //! The start of a pod under Bitnami's chart, with etcd's data or snapshots.
 
-use crate::etcd_files::platforms::DROP_IN;
+use crate::etcd_files::platforms::{DROP_IN, names_in};
 use crate::etcd_files::rollout::{probe, running};
 use crate::etcd_files::round::run_tool;
 use rusd_testkit::cluster::Cluster;
@@ -9,11 +9,13 @@ use rusd_testkit::{eventually, rusd, tool};
 use std::fs;
 
 fn start_pod(cluster: &mut Cluster, member: usize, variables: &[(&str, &str)]) {
+    let endpoints = cluster.endpoints().join(",");
     let pod = &mut cluster.members[member];
     pod.binary = rusd();
     pod.prefix = ["sh", "-c", r#"exec "$0" bitnami run "$@""#].map(String::from).into();
     pod.environment =
         variables.iter().chain([&DROP_IN]).map(|it| (it.0.into(), it.1.into())).collect();
+    pod.environment.push(("RUSD_JOIN_ENDPOINTS".into(), endpoints));
     cluster.start(member);
 }
 
@@ -33,7 +35,7 @@ async fn a_removed_pod_lets_the_rollout_go_on_only_if_it_has_kept_its_volume() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_snapshot_is_not_overlooked_and_is_closed_only_at_its_restore() {
+async fn a_snapshot_is_not_overlooked_and_no_start_leaves_it_open() {
     let mut cluster = running(1).await;
     let endpoint = format!("--endpoints={}", cluster.members[0].client_url());
     let volume = format!("{}/snapshots", cluster.root().display());
@@ -62,10 +64,61 @@ async fn a_snapshot_is_not_overlooked_and_is_closed_only_at_its_restore() {
     let client = cluster.client(0);
     let refusal = client.get("key").await.expect_err("it is closed");
     assert!(refusal.message().contains("user name is empty"), "{refusal}");
-    run_tool(tool("etcdctl"), &[&endpoint, "--user=root:secret", "auth", "disable"]);
+    for old_login in [&["root:forgotten"][..], &["root", "--no-password"]] {
+        run_tool(tool("etcdctl"), &[&endpoint, "--user=root:secret", "auth", "disable"]);
+        run_tool(tool("etcdctl"), &[&endpoint, "user", "delete", "root"]);
+        run_tool(tool("etcdctl"), &[&[&endpoint, "user", "add"], old_login].concat());
+        cluster.terminate(0).await;
+        cluster.start(0);
+        probe(&cluster, 0, 200, "ok").await;
+        let refusal = cluster.client(0).get("key").await.expect_err("it is closed again");
+        assert!(refusal.message().contains("user name is empty"), "{refusal}");
+        run_tool(tool("etcdctl"), &[&endpoint, "--user=root:secret", "get", "key"]);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_first_pod_stops_a_migration_with_an_unsafe_setting() {
+    let mut cluster = running(3).await;
+    cluster.terminate(2).await;
+    let before = names_in(&cluster.members[2].data_dir);
+    for (variable, reason) in [
+        (("ETCD_DISASTER_RECOVERY", "yes"), "disasterRecovery.enabled=false"),
+        (("ETCD_ROOT_PASSWORD", "secret"), "etcd runs without authentication"),
+    ] {
+        start_pod(&mut cluster, 2, &[variable]);
+        probe(&cluster, 2, 503, reason).await;
+        cluster.kill(2);
+        assert_eq!(names_in(&cluster.members[2].data_dir), before);
+    }
+    cluster.kill(0);
+    cluster.kill(1);
+    start_pod(&mut cluster, 2, &[("ETCD_ROOT_PASSWORD", "secret")]);
+    probe(&cluster, 2, 503, "has not yet confirmed a login").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_pod_that_joins_again_leaves_no_record_of_its_old_member() {
+    let mut cluster = running(3).await;
+    let data_dir = cluster.members[2].data_dir.clone();
+    let records = [data_dir.join("member_id"), data_dir.with_file_name("member_removal.log")];
+    // Of two members of etcd, the follower may miss that its leader has removed itself.
+    cluster.make_leader(0).await;
+    for member in [2, 1] {
+        let id = id_of(&cluster, 0, member).await;
+        remove_with_retry(&cluster, 0, id).await;
+        cluster.kill(member);
+        if member == 2 {
+            records.iter().for_each(|path| fs::write(path, format!("{id:x}")).expect("a file"));
+        }
+        start_pod(&mut cluster, member, &[]);
+        probe(&cluster, member, 200, "ok").await;
+    }
+    assert!(records.iter().all(|path| path.exists()), "an undo still needs them");
     cluster.terminate(0).await;
-    cluster.start(0);
-    assert!(retry("a read", || client.get("key")).await.is_some());
+    start_pod(&mut cluster, 0, &[]);
+    assert!(retry("a read", || async { cluster.client(2).get("key").await }).await.is_some());
+    assert!(!records.iter().any(|path| path.exists()));
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -285,7 +285,7 @@ async fn peer_urls_serve_no_clients() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn roots_password_closes_a_new_cluster_but_not_one_in_use() {
+async fn roots_password_closes_a_new_cluster_and_one_in_use() {
     let variables = [DROP_IN, ("ETCD_ROOT_PASSWORD", "only-for-root")];
     let variables = variables.map(|(name, value)| (name.to_owned(), value.to_owned()));
     let mut new = Cluster::prepare(3, &[]);
@@ -310,6 +310,7 @@ async fn roots_password_closes_a_new_cluster_but_not_one_in_use() {
     used.terminate(0).await;
     (used.members[0].binary, used.members[0].environment) = (rusd(), variables.into());
     used.start(0);
-    assert_serves(&mut used, 0).await;
-    assert!(used.log(0).contains("stays open to anyone"));
+    used.wait_ready(0).await;
+    let refusal = used.client(0).get("key").await.expect_err("it is closed");
+    assert!(refusal.message().contains("user name is empty"), "{refusal}");
 }

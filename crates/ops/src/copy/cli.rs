@@ -419,7 +419,15 @@ fn password(call: &Invocation, side: &str, file: &str) -> Outcome<String> {
         Ok(password) if password.is_empty() => usage(format!(
             "--{side}-user needs a password, in --{side}-password-file or in ${variable}"
         )),
-        Ok(password) => Ok(password),
+        Ok(password) => {
+            if !file.is_empty() && rusd_gocompat::has_invisible_end(&password) {
+                rusd_ctl::print::stderr_line(format!(
+                    "Warning: --{side}-password-file begins or ends with whitespace, which is part \
+                     of the password."
+                ));
+            }
+            Ok(password)
+        }
         Err(error) => usage(format!("cannot read the password of --{side}-user: {error}")),
     }
 }
