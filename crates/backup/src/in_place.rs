@@ -208,6 +208,18 @@ mod tests {
     use super::*;
 
     #[test]
+    fn old_data_is_never_overwritten() {
+        let directory = tempfile::tempdir().expect("a directory");
+        for expected in
+            ["member.before-restore", "member.before-restore.2", "member.before-restore.3"]
+        {
+            fs::create_dir(directory.path().join("member")).expect("it is free");
+            let aside = layout::move_aside(directory.path(), Aside::BeforeRestore);
+            assert_eq!(aside.expect("it moves"), directory.path().join(expected));
+        }
+    }
+
+    #[test]
     fn new_files_get_the_owner_of_the_nearest_ancestor() {
         let directory = tempfile::tempdir().expect("a directory");
         let metadata = fs::metadata(directory.path()).expect("it is there");
