@@ -248,7 +248,12 @@ mod tests {
         let volumes =
             [Volume::Empty, Volume::Etcd, Volume::Rusd, Volume::Restored, Volume::Removed];
         let entries = [None, Some(Entry::Missing), Some(Entry::Reserved), Some(Entry::Started)];
-        let hazards = [None, Some(Hazard::DisasterRecovery), Some(Hazard::OpenEtcd)];
+        let hazards = [
+            None,
+            Some(Hazard::DisasterRecovery),
+            Some(Hazard::OpenEtcd),
+            Some(Hazard::UnknownAuthentication),
+        ];
         for others in groups {
             for mut number in
                 0..volumes.len() * all_peers.len() * entries.len() * hazards.len() * 64
