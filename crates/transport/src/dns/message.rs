@@ -94,11 +94,12 @@ impl Query {
     /// Interprets a response over TCP. Some servers mark that as truncated too. There is no other
     /// way to ask, so its records count, but their absence proves nothing.
     pub fn reply_over_tcp(&self, response: &mut [u8]) -> Reply {
-        if response.len() >= HEADER_BYTES && header_buffer::answers(response).is_ok_and(|it| it > 0)
-        {
+        let is_truncated = self.reply(response) == Some(Reply::Truncated);
+        if is_truncated {
             response[2] &= !TRUNCATION_BIT;
         }
         match self.reply(response) {
+            Some(Reply::NoSuchHost) if is_truncated => Reply::Misbehaving,
             None | Some(Reply::Truncated) => Reply::Misbehaving,
             Some(reply) => reply,
         }

@@ -241,6 +241,9 @@ mod tests {
         let empty = dns(|query, _| response(query, TRUNCATED, false)).await;
         let expected = format!("lookup a. on {empty}: server misbehaving");
         assert_eq!(ask(&[empty], "a.", TYPE::SRV).await, Err(expected));
+        let other = dns(|query, _| response(query, TRUNCATED, true)).await;
+        let expected = format!("lookup a. on {other}: server misbehaving");
+        assert_eq!(ask(&[other], "a.", TYPE::A).await, Err(expected), "only another type");
     }
 
     #[tokio::test]
