@@ -22,7 +22,35 @@ pub struct Departure {
     pub last: (u64, u64),
 }
 
+/// The file as it is stored.
+#[derive(Serialize, Deserialize)]
+struct Record {
+    #[serde(flatten)]
+    departure: Departure,
+    /// Release 0.5.0 writes none.
+    checksum: Option<u32>,
+}
+
 impl Departure {
+    fn checksum(&self) -> u32 {
+        let numbers = (self.incarnation, &self.formers, &self.ids, self.term, self.last);
+        crc32c::crc32c(&serde_json::to_vec(&numbers).expect("numbers always encode"))
+    }
+
+    fn decode(bytes: &[u8]) -> Result<Self, String> {
+        let Record { departure, checksum } =
+            serde_json::from_slice(bytes).map_err(|error| error.to_string())?;
+        if checksum.is_some_and(|stored| stored != departure.checksum()) {
+            return Err("the checksum does not match".into());
+        }
+        Ok(departure)
+    }
+
+    fn encode(&self) -> String {
+        let record = Record { departure: self.clone(), checksum: Some(self.checksum()) };
+        serde_json::to_string_pretty(&record).expect("numbers always encode")
+    }
+
     /// Reads the file of a member directory, if there is one.
     ///
     /// # Errors
@@ -32,7 +60,7 @@ impl Departure {
         match std::fs::read(&path) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
             Err(error) => Err(StorageError::Io { action: "read", path, detail: error.to_string() }),
-            Ok(bytes) => serde_json::from_slice(&bytes).map(Some).map_err(|error| {
+            Ok(bytes) => Self::decode(&bytes).map(Some).map_err(|error| {
                 let detail = format!(
                     "{error}. If this member has been a voter since the promotion, you may delete \
                      the file"
@@ -47,7 +75,39 @@ impl Departure {
     /// # Errors
     /// An I/O error.
     pub fn save(&self, member_dir: &Path) -> Result<(), StorageError> {
-        let text = serde_json::to_string_pretty(self).expect("numbers always encode");
-        write_durably(&member_dir.join(markers::PROMOTION), &text)
+        write_durably(&member_dir.join(markers::PROMOTION), &self.encode())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn example() -> Departure {
+        Departure {
+            incarnation: u64::MAX,
+            formers: vec![7],
+            ids: vec![4, 5],
+            term: 3,
+            last: (3, 90),
+        }
+    }
+
+    #[test]
+    fn no_flipped_bit_changes_the_record() {
+        let good = example().encode().into_bytes();
+        assert_eq!(Departure::decode(&good), Ok(example()));
+        for bit in 0..good.len() * 8 {
+            let mut bad = good.clone();
+            bad[bit / 8] ^= 1 << (bit % 8);
+            assert!(Departure::decode(&bad).ok().is_none_or(|it| it == example()), "bit {bit}");
+        }
+    }
+
+    #[test]
+    fn releases_with_and_without_the_checksum_read_each_others_files() {
+        let former = serde_json::to_vec(&example()).expect("it encodes");
+        assert_eq!(Departure::decode(&former), Ok(example()));
+        assert_eq!(serde_json::from_str::<Departure>(&example().encode()).ok(), Some(example()));
     }
 }
