@@ -78,5 +78,7 @@ async fn take_step(api: &Api, password: &str) -> Result<(), Error> {
         }
         Some(_) => Command::AuthEnable(command::AuthEnable {}),
     };
-    api.server.propose.submit(command, &Principal::member()).await.map(drop)
+    // This member may lag. An anonymous command is rejected if authentication is on by now, so it
+    // cannot replace the password that someone else has chosen.
+    api.server.propose.submit(command, &Principal::anonymous()).await.map(drop)
 }

@@ -50,6 +50,7 @@ impl fmt::Display for RunningMember {
 impl RunningMember {
     /// Returns the member that runs on a data directory.
     pub fn on(data_dir: &Path) -> Option<Self> {
+        processes::join_user_of_container();
         Self::read(processes::lock_holder(&member_dir(data_dir).join("LOCK"))?, data_dir)
     }
 
@@ -125,6 +126,7 @@ impl RunningMember {
     }
 
     fn all() -> Result<Vec<Self>, DiscoveryError> {
+        processes::join_user_of_container();
         let mut members = Vec::new();
         let mut foreign = None;
         for process in processes::all().filter(Process::may_be_member) {

@@ -101,7 +101,11 @@ pub fn effective_user() -> u32 {
 pub fn become_user((user, group): (u32, u32)) -> io::Result<()> {
     // rustix's calls would change only this thread.
     // SAFETY: the calls take only numbers.
-    unsafe { check(libc::setgid(group)).and_then(|()| check(libc::setuid(user))) }
+    unsafe { check(libc::setgid(group)).and_then(|()| check(libc::setuid(user))) }?;
+    // The change has hidden this process from that user, whose commands look for it in `/proc`.
+    #[cfg(target_os = "linux")]
+    rustix::process::set_dumpable_behavior(rustix::process::DumpableBehavior::Dumpable)?;
+    Ok(())
 }
 
 /// Runs `work` with the permissions of a user and a group, and then returns to being root. No other

@@ -135,6 +135,18 @@ fn split_nul(fields: &[u8]) -> impl Iterator<Item = String> {
     fields.split(|byte| *byte == 0).map(|word| String::from_utf8_lossy(word).into_owned())
 }
 
+/// Makes root continue as the user of its container's member, if it cannot inspect that otherwise.
+/// Root in a container usually lacks the capability for that. Only the first process counts,
+/// because no other user can have started it.
+pub fn join_user_of_container() {
+    let first = Process { pid: 1 };
+    let is_denied = |error: io::Error| error.kind() == ErrorKind::PermissionDenied;
+    if first.may_be_member() && fs::read_link(first.directory()).is_err_and(is_denied) {
+        // After a failure the member is not found, which the command reports.
+        let _ = first.become_owner();
+    }
+}
+
 /// Returns the process that holds a lock on `path`.
 pub fn lock_holder(path: &Path) -> Option<Process> {
     if !system().can_inspect_processes() {

@@ -5,8 +5,9 @@ use crate::etcd_files::rollout::{probe, running};
 use crate::etcd_files::round::run_tool;
 use rusd_testkit::cluster::Cluster;
 use rusd_testkit::operator::{id_of, remove_with_retry, retry};
-use rusd_testkit::{eventually, rusd, tool};
+use rusd_testkit::{eventually, rusd, skipped, tool};
 use std::fs;
+use std::os::unix::fs::{MetadataExt, PermissionsExt, chown};
 
 fn start_pod(cluster: &mut Cluster, member: usize, variables: &[(&str, &str)]) {
     let endpoints = cluster.endpoints().join(",");
@@ -74,6 +75,54 @@ async fn a_snapshot_is_not_overlooked_and_no_start_leaves_it_open() {
         let refusal = cluster.client(0).get("key").await.expect_err("it is closed again");
         assert!(refusal.message().contains("user name is empty"), "{refusal}");
         run_tool(tool("etcdctl"), &[&endpoint, "--user=root:secret", "get", "key"]);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_pod_that_lags_keeps_the_password_with_which_another_has_closed_the_cluster() {
+    let mut cluster = Cluster::running(3, &["--bcrypt-cost=4"]).await;
+    cluster.make_leader(0).await;
+    let endpoint = format!("--endpoints={}", cluster.members[0].client_url());
+    let etcdctl = |line: &str| {
+        run_tool(tool("etcdctl"), &Vec::from_iter(line.split(' ').chain([&*endpoint])));
+    };
+    etcdctl("user add root:chosen");
+    etcdctl("user grant-role root root");
+    cluster.terminate(2).await;
+    // The pod is stopped while it hashes its password, which takes seconds at this cost.
+    cluster.members[2].flags.push("--bcrypt-cost=15".into());
+    start_pod(&mut cluster, 2, &[("ETCD_ROOT_PASSWORD", "secret")]);
+    wait_for_log(&cluster, 2, "enabling authentication").await;
+    cluster.stop(2);
+    etcdctl("auth enable");
+    cluster.resume(2);
+    probe(&cluster, 2, 200, "ok").await;
+    etcdctl("--user=root:chosen get key");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_data_stays_with_the_owner_of_its_directory() {
+    const OWNER: u32 = 1001;
+    for is_pod in [false, true] {
+        let mut cluster = running(1).await;
+        cluster.terminate(0).await;
+        let data_dir = cluster.members[0].data_dir.clone();
+        if let Err(error) = chown(&data_dir, Some(OWNER), None) {
+            return skipped("a takeover by root", &error.to_string());
+        }
+        fs::set_permissions(cluster.root(), fs::Permissions::from_mode(0o755)).expect("changed");
+        if is_pod {
+            start_pod(&mut cluster, 0, &[]);
+        } else {
+            cluster.members[0].binary = rusd();
+            cluster.start(0);
+        }
+        wait_for_log(&cluster, 0, "took over the data").await;
+        assert!(retry("a read", || async { cluster.client(0).get("key").await }).await.is_some());
+        assert_eq!(fs::metadata(data_dir.join("member")).expect("it exists").uid(), OWNER);
+        let status = format!("/proc/{}/status", cluster.members[0].process().pid());
+        let user = format!("Uid:\t{0}\t{0}\t{0}\t", if is_pod { OWNER } else { 0 });
+        assert!(fs::read_to_string(status).expect("it runs").contains(&user), "{user}");
     }
 }
 
