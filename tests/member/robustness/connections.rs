@@ -148,6 +148,8 @@ async fn every_client_port_obeys_the_limit_on_streams() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_write_that_arrives_after_its_deadline_has_no_effect() {
     let cluster = Cluster::running(1, &[]).await;
+    let mut client = cluster.client(0);
+    client.lease.lease_grant(LeaseGrantRequest { id: 7, ttl: 600 }).await.expect("a lease");
     let put = |key: &'static str| message(&PutRequest { key: key.into(), ..Default::default() });
     let head = |stream, timeout: &[u8]| {
         let head = [call("/etcdserverpb.KV/Put"), block(&[("grpc-timeout", timeout)])].concat();
@@ -161,14 +163,16 @@ async fn a_write_that_arrives_after_its_deadline_has_no_effect() {
     // The call is still open for 100 ms after its deadline.
     tokio::time::sleep(std::time::Duration::from_millis(30)).await;
     wire.send(&frame(DATA, END_STREAM, 3, &put("late"))).await;
-    let mut open = vec![1, 3];
+    let lock = [call("/v3lockpb.Lock/Lock"), block(&[("grpc-timeout", b"1n")])].concat();
+    let request = message(&LockRequest { name: "lock".into(), lease: 7 });
+    wire.send(
+        &[frame(HEADERS, END_HEADERS, 5, &lock), frame(DATA, END_STREAM, 5, &request)].concat(),
+    )
+    .await;
+    let mut open = vec![1, 3, 5];
     while !open.is_empty() {
         let (kind, flags, stream, _) = wire.next(TEST_TIMEOUT).await.expect("the end of a call");
         open.retain(|it| *it != stream || kind != HEADERS || flags & END_STREAM == 0);
     }
-    let client = cluster.client(0);
-    client.put("barrier", "").await.expect("a put");
-    for key in ["expired", "late"] {
-        assert_eq!(client.get(key).await.expect("a read"), None, "{key}");
-    }
+    assert_eq!(client.put("first", "").await.expect("a put"), 2, "the revision");
 }

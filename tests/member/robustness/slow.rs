@@ -3,11 +3,14 @@
 use crate::robustness::victim::Victim;
 use crate::robustness::wire::{
     DATA, END_HEADERS, END_STREAM, HEADERS, PREFACE, RST_STREAM, SETTINGS, WINDOW_UPDATE, Wire,
-    call, frame,
+    call, frame, message,
 };
 use prost::Message;
+use rusd::pb::etcdserverpb::request_op::Request;
 use rusd::pb::etcdserverpb::watch_request::RequestUnion;
-use rusd::pb::etcdserverpb::{RangeRequest, WatchCreateRequest, WatchRequest};
+use rusd::pb::etcdserverpb::{
+    RangeRequest, RequestOp, TxnRequest, WatchCreateRequest, WatchRequest,
+};
 use rusd_testkit::client::{Client, channel};
 use rusd_testkit::{TEST_TIMEOUT, eventually, skipped};
 use std::time::Duration;
@@ -177,6 +180,74 @@ async fn a_list_whose_memory_is_needed_is_refused() {
             (kind, ..) => assert_ne!(kind, HEADERS, "the response was not evicted"),
         }
     }
+    hang_up(wires);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn evicted_lists_give_their_memory_back() {
+    const LISTS: usize = 100;
+    let mut victim = Victim::new(&[]).await;
+    let client = Client::long_timeout(&victim.url());
+    for number in 0..8 {
+        client.put(format!("big/{number}"), vec![b'v'; 1_500_000]).await.expect("a put");
+    }
+    // With their queues, the evicted lists alone would keep 300 MiB.
+    victim.settle(250);
+    let request = [
+        frame(HEADERS, END_HEADERS, 1, &call("/etcdserverpb.KV/Range")),
+        frame(DATA, END_STREAM, 1, &all()),
+    ];
+    let mut wires = Vec::new();
+    while wires.len() < LISTS {
+        let mut wire = Wire::http2(victim.client_port()).await;
+        wire.send(&request.concat()).await;
+        loop {
+            match wire.next(TEST_TIMEOUT).await.expect("a response") {
+                (DATA, ..) => break wires.push(wire),
+                (HEADERS, flags, ..) if flags & END_STREAM != 0 => break,
+                _ => {}
+            }
+        }
+    }
+    victim.check("a hundred lists, of which most were evicted").await;
+    hang_up(wires);
+}
+
+/// A client that repeats each call that is `Unavailable` would write twice.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_transaction_whose_response_is_evicted_is_not_called_unavailable() {
+    let victim = Victim::new(&[]).await;
+    fill(&victim, 64).await;
+    let range = RangeRequest { key: "big/".into(), range_end: "big0".into(), ..Default::default() };
+    let success = vec![RequestOp { request: Some(Request::RequestRange(range)) }];
+    let request = [
+        frame(HEADERS, END_HEADERS, 1, &call("/etcdserverpb.KV/Txn")),
+        frame(DATA, END_STREAM, 1, &message(&TxnRequest { success, ..Default::default() })),
+    ];
+    let mut wires = Vec::new();
+    // Together they exceed the largest budget.
+    for _ in 0..9 {
+        let mut wire = Wire::http2(victim.client_port()).await;
+        wire.send(&request.concat()).await;
+        wires.push(wire);
+    }
+    eventually("an eviction", || async { victim.cluster.log(0).contains("evicted").then_some(()) })
+        .await;
+    let window = |stream| frame(WINDOW_UPDATE, 0, stream, &(1_u32 << 30).to_be_bytes());
+    for wire in &mut wires {
+        wire.send(&[window(0), window(1)].concat()).await;
+    }
+    for wire in &mut wires {
+        while !matches!(wire.next(TEST_TIMEOUT).await.expect("the end"), (HEADERS, flags, ..) if flags & END_STREAM != 0)
+        {
+        }
+    }
+    let ended = async |code: &str| {
+        let labels = r#"grpc_method="Txn",grpc_service="etcdserverpb.KV",grpc_type="unary""#;
+        let series = format!(r#"grpc_server_handled_total{{grpc_code="{code}",{labels}}}"#);
+        victim.cluster.metric(0, &series).await.unwrap_or(0.0)
+    };
+    assert!(ended("Internal").await > 0.0 && ended("Unavailable").await == 0.0);
     hang_up(wires);
 }
 

@@ -153,9 +153,9 @@ async fn garbage_raises_no_alarm_but_live_data_does() {
     }
 }
 
-/// The snapshot is larger than the buffers on its way, so it pins the history until it is dropped.
+/// The snapshot is larger than the buffers on its way, so it pins the history until it is read.
 #[tokio::test]
-async fn garbage_that_a_snapshot_holds_back_stops_writes_at_twice_the_quota() {
+async fn a_snapshot_ends_before_the_garbage_that_it_holds_back_stops_writes() {
     let cluster = Cluster::running(1, &["--quota-backend-bytes=16000000"]).await;
     let client = Client::long_timeout(&cluster.members[0].client_url());
     let put = |number: usize| client.put(format!("k{}", number % 12), vec![b'v'; 1_000_000]);
@@ -164,22 +164,20 @@ async fn garbage_that_a_snapshot_holds_back_stops_writes_at_twice_the_quota() {
     }
     let mut reader = Client::long_timeout(&cluster.members[0].client_url());
     let snapshot = reader.maintenance.snapshot(pb::SnapshotRequest {}).await.expect("a stream");
-    for number in 12..31 {
+    for number in 12..50 {
         let revision = put(number).await.expect("garbage does not count");
         compact_logically(&client, revision).await;
     }
-    // A measurement may miss the write that is in flight.
-    let refused = put(31).await.and(put(32).await).expect_err("the store is at its ceiling");
-    assert!(is_refused(&refused), "{refused}");
-    drop(snapshot);
-    let is_collected =
-        || async { (client.status().await.ok()?.db_size < 16_000_000).then_some(()) };
-    eventually("garbage collection", is_collected).await;
-    eventually("a put after the alarm", || async {
-        disarm(&client).await;
-        put(0).await.ok()
-    })
-    .await;
+    assert_eq!(alarms(&client).await.len(), 0);
+    let mut blobs = snapshot.into_inner();
+    let error = loop {
+        match blobs.message().await {
+            Ok(blob) => assert!(blob.is_some(), "the snapshot looks complete"),
+            Err(error) => break error,
+        }
+    };
+    assert_eq!(error.code(), tonic::Code::Unavailable);
+    assert!(error.message().contains("a compaction waits"), "{error}");
 }
 
 #[tokio::test]

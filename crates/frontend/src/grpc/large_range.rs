@@ -9,10 +9,11 @@
 //! A sorted or filtered range must be read in full first. It waits for enough memory, and is then
 //! also sent in chunks, so that it is never held twice.
 
-use super::patience::{Abandoned, Patience};
 use super::response_budget::{Buffering, Evicted, LARGE_BYTES, Reservation};
+use super::send_timeout::{Abandoned, SendTimeout};
 use super::{Api, Budgets, blocking_read, response_size, with_reservation};
 use bytes::{BufMut, Bytes, BytesMut};
+use parking_lot::Mutex;
 use prost::Message as _;
 use prost::encoding::{encoded_len_varint, key_len};
 use rusd_api::etcdserverpb as pb;
@@ -39,7 +40,8 @@ const PREFIX_BYTES: usize = 5;
 
 /// Receives the chunks of one response.
 pub struct ChunkReceiver {
-    chunks: mpsc::Receiver<Bytes>,
+    /// The sender empties it after a failure, because a client that has stalled never would.
+    chunks: Arc<Mutex<mpsc::Receiver<Bytes>>>,
     /// Why the chunks end early. It has its own channel, because their queue may be full.
     failure: oneshot::Receiver<Status>,
     left: u64,
@@ -59,7 +61,8 @@ impl ChunkReceiver {
     /// # Errors
     /// The rest cannot be read, or the client was too slow.
     pub fn poll(&mut self, cx: &mut Context<'_>) -> Poll<Option<Result<Bytes, Status>>> {
-        self.chunks.poll_recv(cx).map(|chunk| match chunk {
+        let polled = self.chunks.lock().poll_recv(cx);
+        polled.map(|chunk| match chunk {
             Some(chunk) if chunk.len() as u64 <= self.left => {
                 self.left -= chunk.len() as u64;
                 Some(Ok(chunk))
@@ -248,21 +251,27 @@ fn send_chunked(
     head.encode(&mut first).expect("the buffer has capacity");
     let (first, last) = (first.freeze(), tail.encode_to_vec().into());
     let (sender, chunks) = mpsc::channel(CHUNKS_AHEAD);
+    let chunks = Arc::new(Mutex::new(chunks));
+    let queue = Arc::downgrade(&chunks);
     let (end, failure) = oneshot::channel();
     let pinned = match &source {
         KeySource::Store(listing) => Some(listing.compact_revision()),
         KeySource::Memory(_) => None,
     };
-    let patience = Patience::new(api.server.state.store(), pinned);
+    let timeout = SendTimeout::new(api.server.clone(), pinned);
     let budgets = api.budgets.clone();
     tokio::spawn(async move {
         let sent = tokio::select! {
-            sent = send(&budgets, source, (first, last), patience, &reserved, &sender) => sent,
+            sent = send(&budgets, source, (first, last), timeout, &reserved, &sender) => sent,
             () = reserved.evicted() => Err(Status::unavailable(Evicted.to_string())),
         };
         if let Err(status) = sent {
             // This fails only if the client is gone.
             let _ = end.send(status);
+            if let Some(queue) = queue.upgrade() {
+                let mut queue = queue.lock();
+                while queue.try_recv().is_ok() {}
+            }
         }
         // The receiver looks for the failure once the queue is closed.
         drop(sender);
@@ -275,11 +284,11 @@ async fn send(
     budgets: &Budgets,
     mut source: KeySource,
     (first, last): (Bytes, Bytes),
-    mut patience: Patience,
+    mut timeout: SendTimeout,
     reserved: &Reservation,
     chunks: &mpsc::Sender<Bytes>,
 ) -> Result<(), Status> {
-    send_chunk(first, &mut patience, reserved, chunks).await?;
+    send_chunk(first, &mut timeout, reserved, chunks).await?;
     loop {
         // On a busy machine, switching threads takes far longer than encoding a chunk.
         let is_in_memory = matches!(source, KeySource::Memory(_));
@@ -299,26 +308,34 @@ async fn send(
         let (rest, chunk) = read.map_err(|error| aborted(error.message()))?;
         if chunk.is_empty() {
             drop(rest);
-            return send_chunk(last, &mut patience, reserved, chunks).await;
+            return send_chunk(last, &mut timeout, reserved, chunks).await;
         }
         source = rest;
-        send_chunk(chunk.into(), &mut patience, reserved, chunks).await?;
+        if chunk.len() <= 2 * CHUNK_BYTES {
+            send_chunk(chunk.into(), &mut timeout, reserved, chunks).await?;
+            continue;
+        }
+        // A stream keeps the part that it is sending, also after an eviction. So a large value is
+        // sent in copies, none of which keeps the rest alive.
+        for part in chunk.chunks(CHUNK_BYTES) {
+            send_chunk(Bytes::copy_from_slice(part), &mut timeout, reserved, chunks).await?;
+        }
     }
 }
 
 async fn send_chunk(
     chunk: Bytes,
-    patience: &mut Patience,
+    timeout: &mut SendTimeout,
     reserved: &Reservation,
     chunks: &mpsc::Sender<Bytes>,
 ) -> Result<(), Status> {
     let length = chunk.len();
     reserved.mark_pending();
-    let sent = patience.send(chunks, chunk, length).await;
+    let sent = timeout.send(chunks, chunk, length).await;
     reserved.sent(length);
     sent.map_err(|cause| match cause {
         Abandoned::Disconnected => Status::cancelled(cause.to_string()),
-        Abandoned::Stalled | Abandoned::HistoryNeeded => aborted(&cause.to_string()),
+        _ => aborted(&cause.to_string()),
     })
 }
 

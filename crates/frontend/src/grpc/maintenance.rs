@@ -239,3 +239,25 @@ impl Api {
         blocking(move || Ok(store.hash_kv(revision)?)).await
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use futures::FutureExt;
+
+    #[tokio::test]
+    async fn work_that_has_begun_outlives_its_caller_and_work_that_waits_does_not() {
+        let turns = Arc::new(Semaphore::new(1));
+        let ((go_on, paused), (end, ended)) = (oneshot::channel(), oneshot::channel());
+        let work = async move {
+            paused.await.expect("the test lets it go on");
+            end.send(()).map_err(|()| Status::cancelled("the test has ended"))
+        };
+        assert!(finish(&turns, work).now_or_never().is_none());
+        let (held, dropped) = oneshot::channel::<()>();
+        let waiting = async move { held.send(()).map_err(|()| Status::cancelled("unheard")) };
+        assert!(finish(&turns, waiting).now_or_never().is_none());
+        go_on.send(()).expect("the work still runs");
+        assert_eq!((ended.await.is_ok(), dropped.await.is_ok()), (true, false));
+    }
+}

@@ -44,6 +44,8 @@ const STALL_TIMEOUT: Duration = Duration::from_secs(5);
 const MIN_BYTES_PER_SEC: f64 = 65_536.0;
 /// So is a client that would need longer than this for a large response.
 const MAX_SEND_SECS: f64 = 30.0;
+/// A client that reads nothing for this long is evicted before those that are only slow.
+const GONE_TIMEOUT: Duration = Duration::from_secs(30);
 /// How often a waiting request checks for slow clients.
 const EVICTION_INTERVAL: Duration = Duration::from_millis(250);
 
@@ -153,7 +155,7 @@ impl MemoryPool {
         let mut acquired = std::pin::pin!(Arc::clone(&self.free).acquire_many_owned(wanted));
         let deadline = Instant::now() + timeout;
         loop {
-            self.evict_slow_clients();
+            self.evict_slow_clients(wanted as usize);
             match tokio::time::timeout(EVICTION_INTERVAL, acquired.as_mut()).await {
                 Ok(permit) => return Ok(self.hold(permit.expect("never closed"), bytes)),
                 Err(_) if Instant::now() >= deadline => return Err(BudgetExhausted),
@@ -181,14 +183,24 @@ impl MemoryPool {
         response
     }
 
-    fn evict_slow_clients(&self) {
+    /// Frees no more than this many KiB, so that the other slow clients can finish. Those that seem
+    /// to be gone come first, and then those that lose the least.
+    fn evict_slow_clients(&self, mut wanted_kib: usize) {
         // Drop them outside the lock, because that may free a lot of memory.
-        let held: Vec<_> = self.held.lock().iter().filter_map(Weak::upgrade).collect();
+        let mut held: Vec<_> = self.held.lock().iter().filter_map(Weak::upgrade).collect();
+        let now = Instant::now();
+        held.sort_by_cached_key(|response| {
+            let state = response.state.lock();
+            (state.waits(now) < GONE_TIMEOUT, state.sent)
+        });
         for response in held {
             let mut state = response.state.lock();
-            if state.permit.is_some() && state.is_slow(Instant::now()) {
+            if wanted_kib > 0
+                && state.is_slow(now)
+                && let Some(permit) = state.permit.take()
+            {
+                wanted_kib = wanted_kib.saturating_sub(permit.num_permits());
                 let rest = std::mem::take(&mut state.rest);
-                state.permit = None;
                 drop(state);
                 tracing::warn!("{Evicted}");
                 response.evicted.cancel();
@@ -199,10 +211,14 @@ impl MemoryPool {
 }
 
 impl ReservationState {
+    /// How long the pending data has waited for the client.
+    fn waits(&self, now: Instant) -> Duration {
+        self.pending_since.map_or(Duration::ZERO, |since| now.saturating_duration_since(since))
+    }
+
     /// Whether the client is too slow. Time without pending data does not count.
     fn is_slow(&self, now: Instant) -> bool {
-        let waits =
-            self.pending_since.map_or(Duration::ZERO, |since| now.saturating_duration_since(since));
+        let waits = self.waits(now);
         let min_rate = MIN_BYTES_PER_SEC.max(self.bytes as f64 / MAX_SEND_SECS);
         waits >= STALL_TIMEOUT
             || (self.took + waits).as_secs_f64()
@@ -319,6 +335,24 @@ mod tests {
         assert!(first.next_chunk().is_err());
         drop(second);
         assert!(reserve(&memory, 16 * MIB, Duration::from_secs(5)).await.is_ok());
+    }
+
+    #[tokio::test]
+    async fn a_request_evicts_only_what_it_needs() {
+        let memory = ResponseBudget::new(0);
+        let mut held = Vec::new();
+        for (sent, waits) in [(3, 6), (1, 6), (2, 6), (4, 31)] {
+            let response = reserve(&memory, 4 * MIB, Duration::ZERO).await.expect("memory");
+            response.sent(sent);
+            response.state.lock().pending_since =
+                Instant::now().checked_sub(Duration::from_secs(waits));
+            held.push(response);
+        }
+        let _served = reserve(&memory, 5 * MIB, STALL_TIMEOUT).await.expect("memory");
+        assert_eq!(
+            Vec::from_iter(held.iter().map(|it| it.is_evicted())),
+            [false, true, false, true]
+        );
     }
 
     #[test]

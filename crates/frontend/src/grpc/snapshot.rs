@@ -5,7 +5,7 @@
 //! SHA-256. A dedicated thread generates it, with backpressure from the client.
 
 use super::Api;
-use super::patience::Patience;
+use super::send_timeout::SendTimeout;
 use bytes::Bytes;
 use futures::{Stream, StreamExt};
 use rusd_api::etcdserverpb::{ResponseHeader, SnapshotResponse};
@@ -40,14 +40,15 @@ pub async fn stream(api: &Api) -> Result<SnapshotResponses, Status> {
     let permit = permit.map_err(|_| Error::TooManyRequests)?.expect("never closed");
     let pinned = api.server.consensus.pinned_state().await?;
     let header = api.header_since_v3_8(pinned.revision());
-    let patience = Patience::new(api.server.state.store(), Some(pinned.compact_revision()));
+    let timeout = SendTimeout::new(api.server.clone(), Some(pinned.compact_revision()))
+        .holding_one_of(api.budgets.snapshots.clone());
     let (sender, receiver) = mpsc::channel(BLOBS_AHEAD);
     // The outcome has its own channel, because the blob queue may be full.
     let (end, ended) = oneshot::channel();
     let (runtime, measures) = (Handle::current(), api.server.measures.clone());
     tokio::task::spawn_blocking(move || {
         let _turn = permit;
-        let failure = match send(pinned, header, patience, &sender, &runtime) {
+        let failure = match send(pinned, header, timeout, &sender, &runtime) {
             Ok((bytes, took)) => {
                 measures.snapshots.sent.took(took);
                 tracing::info!(
@@ -81,7 +82,7 @@ fn status_of(error: ExportError) -> Status {
 fn send(
     pinned: PinnedState,
     header: Option<ResponseHeader>,
-    patience: Patience,
+    timeout: SendTimeout,
     sender: &BlobSender,
     runtime: &Handle,
 ) -> Result<(u64, Duration), ExportError> {
@@ -89,7 +90,7 @@ fn send(
     let export = Export::measure(pinned, &|| !sender.is_closed())?;
     let (bytes, version) = (export.bytes(), export.storage_version());
     let blob = Vec::with_capacity(BLOB_BYTES);
-    let blobs = BlobWriter { header, sender, runtime, version, left: bytes, patience, blob };
+    let blobs = BlobWriter { header, sender, runtime, version, left: bytes, timeout, blob };
     let (mut blobs, digest) = export.write(DigestWriter::new(blobs))?.finish();
     blobs.send(digest.to_vec()).map_err(WriteError::Io)?;
     Ok((bytes, began.elapsed()))
@@ -103,7 +104,7 @@ struct BlobWriter<'a> {
     version: String,
     /// Bytes of the database that aren't sent yet.
     left: u64,
-    patience: Patience,
+    timeout: SendTimeout,
     blob: Vec<u8>,
 }
 
@@ -117,7 +118,7 @@ impl BlobWriter<'_> {
             version,
         };
         let bytes = response.blob.len();
-        let sending = self.patience.send(self.sender, Ok(response), bytes);
+        let sending = self.timeout.send(self.sender, Ok(response), bytes);
         self.runtime.block_on(sending).map_err(io::Error::other)
     }
 

@@ -100,6 +100,8 @@ pub struct Method {
     pub kind: CallKind,
     /// Whether it may change keys. Such requests count as the client's writes.
     pub writes: bool,
+    /// Whether it changes nothing.
+    pub(crate) only_reads: bool,
     /// Whether a client may repeat it after an unknown outcome.
     pub is_repeatable: bool,
     /// Whether the service needs the client of the connection.
@@ -258,6 +260,7 @@ pub(super) fn methods(extensive: bool) -> HashMap<String, Arc<Method>> {
                         (true, true) => CallKind::BidiStream,
                     },
                     writes: WRITES.contains(&&path[..]),
+                    only_reads: only_reads(&path),
                     is_repeatable: is_repeatable(&path),
                     needs_caller: NEEDS_CALLER.contains(&&path[..]),
                     started: Counter::default(),

@@ -34,8 +34,10 @@ const PUT_OVERHEAD_BYTES: u64 = 256;
 const LEASE_GRANT_BYTES: u64 = 64;
 /// From this share of the quota on, space is short.
 pub const NEAR_QUOTA_PERCENT: u64 = 85;
-/// How long writes wait at the ceiling. Slow watchers and continuous backup give way sooner; a
-/// snapshot that is being sent does not.
+/// From this share of the quota on, garbage is near the ceiling.
+const NEAR_CEILING_PERCENT: u64 = 150;
+/// How long writes wait at the ceiling. Slow clients and the continuous backup give way sooner; a
+/// snapshot that is being saved, or sent to a member, does not.
 const CEILING_TIMEOUT: Duration = Duration::from_secs(4);
 /// How often a write that waits for space checks again.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
@@ -148,6 +150,12 @@ pub fn ceiling_bytes(server: &Server) -> u64 {
 /// Whether the store, with its garbage, is larger than this share of the quota.
 pub fn exceeds_quota(server: &Server, percent: u64) -> bool {
     server.state.held_bytes() > (quota_bytes(server) / 100).saturating_mul(percent)
+}
+
+/// Whether garbage that is held back will soon stop writes which the quota would admit.
+pub fn is_garbage_near_ceiling(server: &Server) -> bool {
+    exceeds_quota(server, NEAR_CEILING_PERCENT)
+        && server.state.store().needed_bytes() < quota_bytes(server)
 }
 
 /// The size with garbage, or 0 while GC is able to reduce it.

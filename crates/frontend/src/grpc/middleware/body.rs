@@ -300,8 +300,13 @@ impl MeteredResponse {
         let Some(large) = self.large.clone() else {
             return Pin::new(&mut self.body).poll_frame(cx);
         };
-        let chunk =
-            || large.next_chunk().map_err(|lost| Status::unavailable(lost.to_string())).transpose();
+        let is_repeatable = self.is_repeatable();
+        let evicted = |cause| match is_repeatable {
+            true => Status::unavailable(format!("{cause}")),
+            // Some clients repeat every call that is `Unavailable`.
+            false => Status::internal(format!("the request has taken effect; {cause}")),
+        };
+        let chunk = || large.next_chunk().map_err(evicted).transpose();
         if let Some(chunk) = chunk() {
             return Poll::Ready(Some(chunk.map(Frame::data)));
         }
@@ -333,12 +338,15 @@ impl MeteredResponse {
     /// before its status.
     fn abort(&mut self, mut status: Status) -> Result<Frame<Bytes>, Status> {
         let trailers = self.end_with(&status);
-        let is_repeatable = self.method.as_ref().is_some_and(|method| method.is_repeatable);
-        if is_repeatable && self.messages.is_within_message() {
+        if self.is_repeatable() && self.messages.is_within_message() {
             status.set_source(Arc::new(h2::Error::from(h2::Reason::REFUSED_STREAM)));
             return Err(status);
         }
         trailers
+    }
+
+    fn is_repeatable(&self) -> bool {
+        self.method.as_ref().is_some_and(|method| method.is_repeatable)
     }
 
     fn end_with(&mut self, status: &Status) -> Result<Frame<Bytes>, Status> {

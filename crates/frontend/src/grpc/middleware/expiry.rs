@@ -29,6 +29,8 @@ pub struct Expiry {
     deadline: Instant,
     /// Whether the call may have an effect that a repetition would double.
     has_unknown_outcome: bool,
+    /// Whether the call may change something. A Lock does, although it may be repeated.
+    has_effect: bool,
     is_unary: bool,
     /// Whether the call has been polled.
     has_begun: bool,
@@ -57,6 +59,7 @@ impl Expiry {
         }
         let unary = method.filter(|method| method.kind == CallKind::Unary);
         let has_unknown_outcome = unary.is_some_and(|method| !method.is_repeatable);
+        let has_effect = unary.is_some_and(|method| !method.only_reads);
         let is_unary = unary.is_some();
         // A deadline that overflows the clock counts as none.
         let deadline = Instant::now().checked_add(timeout);
@@ -64,6 +67,7 @@ impl Expiry {
         Ok(deadline.map(|deadline| Self {
             deadline,
             has_unknown_outcome,
+            has_effect,
             is_unary,
             has_begun,
             timer,
@@ -77,14 +81,14 @@ impl Expiry {
 
     /// The time by which the request must have arrived, if a later one could still have an effect.
     pub fn for_request(&self) -> Option<std::time::Instant> {
-        self.has_unknown_outcome.then(|| self.deadline())
+        self.has_effect.then(|| self.deadline())
     }
 
     /// Whether a write has passed its deadline before it could begin, and so must be refused. Call
     /// this before each poll of the call.
     pub fn refuses_to_begin(&mut self) -> bool {
         let is_first = !std::mem::replace(&mut self.has_begun, true);
-        is_first && self.has_unknown_outcome && Instant::now() >= self.deadline
+        is_first && self.has_effect && Instant::now() >= self.deadline
     }
 
     /// Returns the status with which the call ends, once it is time.
