@@ -25,6 +25,7 @@ const RARE_PATHS: &[(&str, &str)] = &[
     ("certificates expired", "the certificates have expired"),
     ("watch across a client's outage", "the watch has survived"),
     ("waiter behind a cut link", "the waiter has left at its deadline"),
+    ("list across a client's pause", "the slow list is complete"),
     ("refusal by a limit", "limits have refused"),
     ("quota reached", "the quota is reached"),
     ("revision raised", "the revision is raised"),

@@ -2,12 +2,16 @@
 //! connections.
 
 use crate::cluster::{Cluster, host, name};
-use rusd_sim::protocol::{Command, Host, Link, NAME_SERVERS, Names};
+use crate::operations::Operation;
+use crate::world::Feature;
+use rusd_sim::protocol::{Command, Edns, Host, Link, NAME_SERVERS, Names};
 
 /// No process runs there, and all packets to it are dropped.
 const SILENT_HOST: Host = 200;
 /// No process runs there, so it refuses connections.
 const EMPTY_HOST: Host = 201;
+/// Names must resolve with each of them.
+pub const EDNS_HABITS: [Edns; 4] = [Edns::Ignored, Edns::Dropped, Edns::Rejected, Edns::Required];
 
 #[derive(Clone, Copy, Debug, PartialEq)]
 enum NameFault {
@@ -31,7 +35,12 @@ pub fn host_name(seat: usize) -> String {
 
 fn with_records(cluster: &Cluster, hosts: impl Fn(usize) -> Vec<Host>) -> Names {
     let records = (0..cluster.seats.len()).map(|seat| (host_name(seat), hosts(seat))).collect();
-    Names { records, silent_servers: 0 }
+    // 0.5.0 sends EDNS in every query.
+    let meets_former = cluster.world.has(Feature::PreviousRelease)
+        || cluster.world.steps.contains(&Some(Operation::RollBack));
+    let edns =
+        cluster.pick(if meets_former { &[Edns::Ignored, Edns::Required] } else { &EDNS_HABITS });
+    Names { records, edns, silent_servers: 0 }
 }
 
 /// Sets the right records.

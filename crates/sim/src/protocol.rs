@@ -107,6 +107,22 @@ pub struct Names {
     pub records: BTreeMap<String, Vec<Host>>,
     /// How many of the [`NAME_SERVERS`] do not respond, beginning with the first.
     pub silent_servers: usize,
+    /// What the others do about EDNS.
+    pub edns: Edns,
+}
+
+/// How a name server treats EDNS.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Edns {
+    /// It makes no difference.
+    #[default]
+    Ignored,
+    /// A query with it gets no response.
+    Dropped,
+    /// A query with it gets a format error.
+    Rejected,
+    /// A query without it gets a truncated response. No name server accepts TCP.
+    Required,
 }
 
 /// The hosts that every `/etc/resolv.conf` lists. No process runs there.

@@ -4,6 +4,7 @@
 //! Its watch must deliver every event, or end with an error. A Lock or Campaign whose deadline has
 //! passed must leave the queue, although the client's cancellation does not arrive.
 
+use super::slow_list;
 use crate::cluster::{Cluster, client_url, host, name};
 use crate::requests::{RETRY_DELAY, until_ok};
 use rusd::pb::etcdserverpb::{LeaseGrantRequest, WatchResponse};
@@ -39,10 +40,13 @@ pub async fn run(cluster: &Cluster) {
         let connection = || (state.is_running.get(), state.starts.get(), state.resets.get());
         let before = connection();
         let remote = dialer().from_address(Some(address(REMOTE_HOST).into()));
-        let client = Client::over(channel_over(remote, &client_url(seat), DELIVERY_TIMEOUT));
+        let channel = channel_over(remote, &client_url(seat), DELIVERY_TIMEOUT);
+        let client = Client::over(channel.clone());
         set_link(cluster, seat, None);
         let round = async {
-            if cluster.chance(0.4) {
+            if cluster.world.is_fast(&cluster.members()) && cluster.chance(0.3) {
+                slow_list::run(cluster, channel).await;
+            } else if cluster.chance(0.4) {
                 abandon_call(cluster, seat, client, cluster.pick(&SERVICES)).await;
             } else {
                 let faults = [Cut, Cut, Cut, CutFromMember, Loss, Congestion, SlowReader];

@@ -13,6 +13,7 @@ mod locks;
 mod overload;
 mod pods;
 mod scheduled_backups;
+mod slow_list;
 mod users;
 
 pub use scheduled_backups::{add_flags, check as check_scheduled_backups};

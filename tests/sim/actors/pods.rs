@@ -10,7 +10,7 @@
 use super::Loner;
 use crate::checks;
 use crate::cluster::{Cluster, POD_SEATS, directory, host, name};
-use crate::names::host_name;
+use crate::names::{EDNS_HABITS, host_name};
 use crate::requests::{REQUEST_TIMEOUT, RETRY_DELAY, disconnect, request, until_ok_at};
 use crate::security;
 use crate::world::Feature;
@@ -155,7 +155,8 @@ async fn run(cluster: &Cluster) {
     (0..cluster.seats.len()).for_each(|seat| cluster.retire(seat, Command::Kill));
     fs::create_dir(SNAPSHOTS).expect("the real disk works");
     let records = POD_SEATS.map(|seat| (host_name(seat), vec![host(seat)])).into();
-    cluster.execute(Command::Names(Names { records, silent_servers: 0 }));
+    let edns = cluster.pick(&EDNS_HABITS);
+    cluster.execute(Command::Names(Names { records, edns, silent_servers: 0 }));
     for seat in POD_SEATS {
         security::issue_for(seat, security::LONG_VALIDITY).install();
         cluster
