@@ -383,8 +383,13 @@ async fn a_restore_that_would_reuse_revisions_is_not_staged() {
     };
     let client = rusd_testkit::client::Client::long_timeout(&url);
     client.put("k", "1").await.expect("a write");
+    // No process has the first ID, and this one stands for a sender that still runs.
+    let left = [u32::MAX, std::process::id()].map(|id| format!("snapshot.{id}.part"));
+    let left = left.map(|name| cluster.root().join(name));
+    left.iter().for_each(|path| std::fs::write(path, "").expect("a file"));
     std::fs::write(&file, run(&["send-snapshot"], std::process::Stdio::null()).stdout)
         .expect("saved");
+    assert_eq!(left.map(|path| path.exists()), [false, true]);
     client.put("k", "2").await.expect("a write");
     let stage =
         |bump| run(&["stage-restore", bump], std::fs::File::open(&file).expect("saved").into());

@@ -134,7 +134,12 @@ async fn a_move_and_the_way_back_leave_one_side_writable() {
     as_root(&a, "user revoke-role blue blue");
     expect(&there, 1, "has no user");
     as_root(&a, "user grant-role blue blue");
-    expect(&there, 0, "The target equals the source");
+    let done = expect(&there, 0, "The target equals the source");
+    assert!(!done.stderr.contains("whitespace"), "{done:?}");
+    std::fs::write(a.root().join("password"), "root-secret \n").expect("written");
+    let refused = run(command(&there), TEST_TIMEOUT);
+    assert!(refused.stderr.contains("--from-password-file begins or ends with whitespace"));
+    std::fs::write(a.root().join("password"), "root-secret").expect("written");
 
     let back = Vec::from_iter(back.iter().map(String::as_str).chain(["--replace", "--yes"]));
     expect(&back, 1, "could not write \"/blue/\" on the target");
