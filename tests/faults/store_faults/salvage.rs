@@ -7,7 +7,7 @@ use rusd_testkit::cluster::Cluster;
 use rusd_testkit::operator::{retry, wait_equal};
 use rusd_testkit::process::{RunOutput, run};
 use rusd_testkit::values::incompressible;
-use rusd_testkit::{TEST_TIMEOUT, rusd};
+use rusd_testkit::{TEST_TIMEOUT, eventually, rusd};
 use std::path::Path;
 use std::process::Command;
 
@@ -75,4 +75,40 @@ async fn three_damaged_members_give_a_snapshot_that_restores() {
     }
     let found = rusd_in(&root, &["snapshot", "get", "salvaged.db.etcd", "--prefix=k"], 0).stdout;
     assert!((0..KEYS).all(|number| found.contains(&value(number))));
+}
+
+/// A restore skips revisions. After a crash, that gap lies before frames that no manifest lists.
+#[tokio::test]
+async fn a_member_that_crashes_soon_after_its_restore_has_lost_nothing() {
+    let mut cluster = Cluster::running(1, &[]).await;
+    let root = cluster.root().to_owned();
+    let client = Client::long_timeout(&cluster.members[0].client_url());
+    retry("a put", || client.put("old", value(0))).await;
+    let endpoint = format!("--endpoints={}", cluster.members[0].client_url());
+    rusd_in(&root, &["ctl", "snapshot", "save", "saved.db", &endpoint], 0);
+    cluster.kill(0);
+    let member = &mut cluster.members[0];
+    member.data_dir = root.join("restored");
+    let restore = format!(
+        "restore saved.db --data-dir=restored --name={0} --initial-cluster={0}={1} \
+         --initial-advertise-peer-urls={1}",
+        member.name,
+        member.peer_url()
+    );
+    rusd_in(&root, &Vec::from_iter(restore.split(' ')), 0);
+    cluster.start(0);
+    retry("a put", || client.put("new", value(1))).await;
+    let part = value(1).into_bytes()[500..532].to_vec();
+    let is_stored = || {
+        let folders = std::fs::read_dir(root.join("restored/member")).ok()?.flatten();
+        let states = folders.filter(|it| it.file_name().to_string_lossy().starts_with("state-"));
+        let files = states.filter_map(|it| std::fs::read_dir(it.path()).ok()).flatten().flatten();
+        let mut contents = files.filter_map(|file| std::fs::read(file.path()).ok());
+        contents.any(|bytes| bytes.windows(part.len()).any(|it| it == part)).then_some(())
+    };
+    eventually("the value in a segment", || std::future::ready(is_stored())).await;
+    cluster.kill(0);
+    assert!(rusd_in(&root, &["salvage", "restored"], 0).stdout.contains("Nothing is lost."));
+    let found = rusd_in(&root, &["snapshot", "get", "salvaged.db", "old"], 0).stdout;
+    assert!(found.contains(&value(0)));
 }

@@ -29,8 +29,17 @@ impl RangeSet {
     }
 
     pub fn contains(&self, number: u64) -> bool {
+        self.range_of(number).is_some()
+    }
+
+    /// Whether it has all of these numbers, of which there is at least one.
+    fn covers(&self, numbers: Range<u64>) -> bool {
+        !numbers.is_empty() && self.range_of(numbers.start).is_some_and(|it| numbers.end <= it.end)
+    }
+
+    fn range_of(&self, number: u64) -> Option<&Range<u64>> {
         let found = self.0.get(self.0.partition_point(|range| range.end <= number));
-        found.is_some_and(|range| range.contains(&number))
+        found.filter(|range| range.contains(&number))
     }
 
     /// The parts of `whole` that it lacks.
@@ -88,15 +97,19 @@ impl Coverage {
             held.ranges().chain(held.gaps(0..end).into_iter().filter(is_freed)).collect()
         };
         let indexes = covered(indexes, remains.listed_ends[0]);
-        let mut revisions = covered(revisions, remains.listed_ends[1]);
-        // It may also vouch that no live record follows its last one.
-        let newest =
-            live.iter().filter(|span| span.last_revision > 0).max_by_key(|span| span.last_revision);
-        let newest = newest.copied().unwrap_or_default();
-        if indexes.gaps(newest.last.index..applied.saturating_add(1)).is_empty() {
-            let rest = newest.last_revision.cast_unsigned()..u64::MAX;
-            revisions = revisions.ranges().chain([rest]).collect();
-        }
+        // No record lies between two frames if all entries between them are accounted for. A raise
+        // leaves such a gap in the revisions. The same holds after the last frame.
+        let mut with_records = Vec::from_iter(live.iter().filter(|span| span.last_revision > 0));
+        with_records.sort_by_key(|span| span.last_revision);
+        let ends = with_records.iter().map(|it| (it.last.index, it.last_revision.cast_unsigned()));
+        let starts = with_records.iter().map(|it| (it.first.index, revisions(**it).start));
+        let between = std::iter::once((0, 0))
+            .chain(ends)
+            .zip(starts.chain([(applied.saturating_add(1), u64::MAX)]))
+            .filter(|(end, start)| indexes.covers(end.0..start.0))
+            .map(|(end, start)| end.1..start.1);
+        let revisions =
+            covered(revisions, remains.listed_ends[1]).ranges().chain(between).collect();
         Self { indexes, revisions }
     }
 }
