@@ -4,7 +4,8 @@
 # kubelet-test.sh [--chart FOLDER] [--members N] [--auth] [--tls] [--megabytes N] [--set VALUE] [SCENARIO...]
 #
 # packaging/test/kubelet/scenarios.py describes the scenarios. FOLDER is a chart with the values of
-# Bitnami's; the default is a small one of our own. The binary under test is RUSD_BIN.
+# Bitnami's; the default is a small one of our own. The binary under test is RUSD_BIN. FOREIGN_SCRIPTS
+# is a copy of /opt/bitnami/scripts from the chart's own image. Those then run instead of our stand-in.
 #
 # Needs root, mmdebstrap, and these on PATH: containerd, runc, helm, kubectl, kubelet and the three
 # programs of the control plane. CNI is the folder of the network plugins (/usr/lib/cni). The node
@@ -30,7 +31,14 @@ mkdir "$work/shells" && cp -a "$shell" "$work/shells/$arch"
 image() { SOURCE_DATE_EPOCH=1 SHELLS=$work/shells IMAGE=localhost/$1 packaging/image.sh "$work/images/$1" "$arch=$2"; }
 strip -o "$work/rusd" "${RUSD_BIN:-target/release/rusd}"
 image rusd "$work/rusd"
-install -D -t "$work/shells/$arch/opt/etcd" tools/bin/etcd tools/bin/etcdctl
+root=$work/shells/$arch
+install -D -t "$root/opt/etcd" tools/bin/etcd{,ctl,utl}
+mkdir -p "$root/usr/local/sbin" && ln -s ../bin/etcd "$root/usr/local/sbin/"
+if [ -n "${FOREIGN_SCRIPTS:-}" ]; then
+    # The image's own hooks have the original place, and lead here.
+    mkdir "$root/opt/foreign" && cp -a "$FOREIGN_SCRIPTS/." "$root/opt/foreign/scripts"
+    find "$root/opt/foreign" -name '*.sh' -exec sed -i 's|/opt/bitnami/scripts|/opt/foreign/scripts|g' {} +
+fi
 image etcd $here/stand-in.sh
 
 # The node gets a cgroup below each of ours, so our limits still apply to it.

@@ -157,7 +157,7 @@ run_envelope() {
 build_k8s() { tools/build.sh etcdctl kube-apiserver kube-controller-manager kubectl k8swalk; }
 run_k8s() { with_own_ports scripts/k8s-test.sh ${short:+--members 3}; }
 
-build_kubelet() { tools/build.sh etcd etcdctl; }
+build_kubelet() { tools/build.sh etcd etcdctl etcdutl; }
 run_kubelet() {
     local as_chart_10=removeMemberOnContainerTermination=true,preUpgradeJob.enabled=false
     run_all "scripts/kubelet-test.sh "{"--megabytes 100 manifest","--auth --tls","--members 1","--set $as_chart_10"}

@@ -30,10 +30,7 @@ def fill(release):
     release.wait_for_pods()
     for number in range(release.options.megabytes):
         puts = [{"request_put": {"key": encode(f"data/{number}/{each}".encode()), "value": encode(os.urandom(10000))}} for each in range(100)]
-        release.post(0, "kv/txn", {"success": puts}, 30)
-    if release.options.auth:
-        for path, body in (("user/add", {"name": "root", "password": PASSWORD}), ("user/grant", {"user": "root", "role": "root"}), ("enable", {})):
-            release.post(0, f"auth/{path}", body, 30)
+        until("etcd takes data", lambda puts=puts: release.call(0, "kv/txn", {"success": puts}, 30))
 
 
 def check_way_back(release):
