@@ -6,6 +6,7 @@
 # packaging/test/kubelet/scenarios.py describes the scenarios. FOLDER is a chart with the values of
 # Bitnami's; the default is a small one of our own. The binary under test is RUSD_BIN. FOREIGN_SCRIPTS
 # is a copy of /opt/bitnami/scripts from the chart's own image. Those then run instead of our stand-in.
+# Put the programs that they need and our image lacks, such as getent and pgrep, into its folder `bin`.
 #
 # Needs root, mmdebstrap, and these on PATH: containerd, runc, helm, kubectl, kubelet and the three
 # programs of the control plane. CNI is the folder of the network plugins (/usr/lib/cni). The node
@@ -52,5 +53,6 @@ done </proc/self/cgroup
     for group in "${groups[@]}"; do echo $BASHPID >"$group/cgroup.procs"; done
     exec unshare --net --mount --pid --ipc --uts --cgroup --kill-child --mount-proc \
         env -i PATH="$PATH" HOME="$work" CNI="${CNI:-/usr/lib/cni}" TAG="$(scripts/package-version.sh)-shell" \
+        FOREIGN_SCRIPTS="${FOREIGN_SCRIPTS:-}" \
         bash -c 'python3 -uB "$@"; exit' init "${DRIVER:-$here/scenarios.py}" "$@"
 )

@@ -1,7 +1,7 @@
 """A Kubernetes cluster of one node, in the namespaces that scripts/kubelet-test.sh has made.
 
 The control plane, containerd and the kubelet are the real programs. This process is the DNS server and provides the volumes. There is no
-proxy, so the name of a Service resolves to its ready pods.
+proxy, so the name of a Service resolves to its ready pods, and that of a headless one to all.
 """
 
 import json
@@ -84,7 +84,8 @@ def addresses_of(name):
     for (namespace, pod_name), pod in list(pods.items()):
         domain = f"{namespace}.svc.cluster.local"
         is_behind = is_ready(pod) and name == f"{pod_name.rpartition('-')[0]}.{domain}"
-        if "podIP" in pod["status"] and (is_behind or name == f"{pod_name}.{pod['spec'].get('subdomain')}.{domain}"):
+        headless = f"{pod['spec'].get('subdomain')}.{domain}"
+        if "podIP" in pod["status"] and (is_behind or name in (headless, f"{pod_name}.{headless}")):
             yield pod["status"]["podIP"]
 
 

@@ -21,7 +21,10 @@ fi
 [ "$0" != /usr/local/sbin/etcd ] || exec etcd "$@"
 hook=${2:-run} foreign=/opt/foreign/scripts/etcd
 if [ -d $foreign ]; then
+    export PATH=/opt/foreign/scripts/bin:$PATH BITNAMI_APP_NAME=etcd
     [ "$hook" != run ] || exec $foreign/entrypoint.sh $foreign/run.sh
+    # The test skips the probes' first minute, in which a script may start etcd and stop it again.
+    [ "$hook" != healthcheck ] || [ "$(</proc/1/comm)" = etcd ] || exit 1
     exec "$foreign/$hook.sh"
 fi
 
@@ -90,7 +93,13 @@ case $hook in
         until finish_start &>/dev/null; do sleep 1; done &
         exec etcd ;;
     healthcheck) exec etcdctl endpoint health ;;
-    prestop) exec etcdctl member remove "$(<"$id_record")" >"$removal_record" ;;
+    prestop)
+        # The container ends with its member, so the record comes first. etcd refuses while a peer is new.
+        while [ "$(etcdctl member list | wc -l)" -gt 1 ]; do
+            cp "$id_record" "$removal_record"
+            [[ $(etcdctl member remove "$(<"$id_record")" 2>&1) =~ "unhealthy cluster"|"not enough started" ]] || break
+            rm "$removal_record" && sleep 1
+        done ;;
     snapshot)
         ETCDCTL_ENDPOINTS=http${ETCD_CERT_FILE:+s}://$MY_STS_NAME-0.$ETCD_CLUSTER_DOMAIN:2379
         exec etcdctl snapshot save "/snapshots/db-$(date -u +%F_%H-%M)" ;;
