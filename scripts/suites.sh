@@ -160,7 +160,9 @@ run_k8s() { with_own_ports scripts/k8s-test.sh ${short:+--members 3}; }
 build_kubelet() { tools/build.sh etcd etcdctl etcdutl; }
 run_kubelet() {
     local as_chart_10=removeMemberOnContainerTermination=true,preUpgradeJob.enabled=false
-    run_all "scripts/kubelet-test.sh "{"--megabytes 100 manifest","--auth --tls","--members 1","--set $as_chart_10"}
+    local without_user=containerSecurityContext.enabled=false undos="undo late_undo recovery"
+    run_all "scripts/kubelet-test.sh "{"--megabytes 100 manifest","--auth --tls","--members 1","--set $as_chart_10"} \
+        "scripts/kubelet-test.sh "{"$undos","--set $as_chart_10,$without_user $undos"}
 }
 
 build_k8s_integration() { scripts/kubernetes-tests.sh --suite integration --build; }

@@ -13,7 +13,8 @@ import time
 import node
 from node import run, until
 
-PASSWORD = "of 'root' $x"
+# Other people's scripts split a password at its spaces.
+PASSWORD = "one-word" if os.environ.get("FOREIGN_SCRIPTS") else "of 'root' $x"
 
 
 def encode(data):
@@ -63,6 +64,13 @@ class Release:
         run("helm", "upgrade", "--install", "-n", self.namespace, "etcd", self.options.chart, "--reset-values", "--values=-",
             *(f"--set={value}" for value in [*self.values, f"replicaCount={self.members}"]), text=once)
 
+    def roll_back(self):
+        """Undoes the upgrade that has set the image of rusd. The guide has another way for a chart with a stop hook."""
+        if "prestop.sh" in run("helm", "get", "manifest", "-n", self.namespace, "etcd"):
+            return self.upgrade("image.repository=etcd")
+        self.values.append("image.repository=etcd")
+        run("helm", "rollback", "-n", self.namespace, "etcd")
+
     def pods(self):
         return [pod for (namespace, _), pod in list(node.pods.items()) if namespace == self.namespace and "subdomain" in pod["spec"]]
 
@@ -104,6 +112,9 @@ class Release:
         found = self.call(number, "kv/range", {"key": encode(b"w/"), "range_end": encode(b"w0"), "keys_only": True}, 10)
         return {each["key"] for each in found.get("kvs", [])}
 
+    def member_list(self):
+        return until("a member list", lambda: self.call(0, "cluster/member/list", {"linearizable": True}))["members"]
+
     def write(self, times, stop):
         number = 0
         while not stop.wait(0.1):
@@ -133,7 +144,7 @@ class Release:
         lost = len(set(self.acknowledged) - set.intersection(*stored))
         gap = max(later - earlier for earlier, later in itertools.pairwise(times))
         print(f"{self.namespace}: {name}: lost {lost} of {len(self.acknowledged)}, longest gap {gap:.1f} s, took {times[-1] - times[0]:.0f} s")
-        listed = until("a member list", lambda: self.call(0, "cluster/member/list", {"linearizable": True}))["members"]
+        listed = self.member_list()
         assert lost == 0 and [each.get("isLearner") for each in listed] == [None] * self.members, listed
 
     def volume(self, claim):

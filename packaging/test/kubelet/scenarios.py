@@ -12,6 +12,8 @@ import node
 from node import run, until
 from release import PASSWORD, Release, encode
 
+UNLISTED = "does not list this pod"
+RECOVERY_ON = "disasterRecovery.enabled=true", "disasterRecovery.cronjob.schedule=0 0 29 2 *"
 HERE = Path(__file__).parent
 RUSD, ETCD = (f"localhost/{name}:{os.environ['TAG']}" for name in ("rusd", "etcd"))
 
@@ -44,6 +46,30 @@ def lose_volumes(release, numbers):
     release.kubectl("delete", "pod", *(f"etcd-{number}" for number in numbers))
 
 
+def save_snapshot(release, job):
+    release.kubectl("create", "job", job, "--from=cronjob/etcd-snapshotter")
+    release.kubectl("wait", f"job/{job}", "--for=condition=complete", f"--timeout={node.TIMEOUT_SECS}s")
+
+
+def image_of(pod):
+    return pod["spec"]["containers"][0]["image"]
+
+
+def wait_for_report(release, number, *texts):
+    def find():
+        log = release.kubectl("logs", f"etcd-{number}", check=False)
+        return next((text for text in texts if text in log), None)
+    return until(f"etcd-{number} reports one of {texts}", find)
+
+
+def is_listed(release, number):
+    return any(release.host(number) in member["peerURLs"][0] for member in release.member_list())
+
+
+def wait_until_it_serves(release, number):
+    until(f"etcd-{number} serves", lambda: release.keys(number))
+
+
 def manifest(release):
     """A plain manifest: an undo, the migration and the way back. It has three members and no TLS."""
     original = (HERE / "plain.yaml").read_text().replace("ETCD_IMAGE", ETCD)
@@ -53,7 +79,7 @@ def manifest(release):
     with release.step("an undo after the first pod"):
         release.kubectl(*partition, '{"spec": {"updateStrategy": {"rollingUpdate": {"partition": 2}}}}')
         release.kubectl("set", "image", "statefulset/etcd", f"etcd={RUSD}")
-        until("the first pod is ready", lambda: any(node.is_ready(pod) and pod["spec"]["containers"][0]["image"] == RUSD for pod in release.pods()))
+        until("the first pod is ready", lambda: any(node.is_ready(pod) and image_of(pod) == RUSD for pod in release.pods()))
         release.kubectl("rollout", "undo", "statefulset/etcd")
     release.expect_program("etcd")
     with release.step("migration"):
@@ -75,12 +101,88 @@ def migration(release):
         release.upgrade("image.repository=rusd")
     with release.step("upgrade"):
         release.upgrade("podLabels.upgraded=once")
+    go_back(release)
+
+
+def go_back(release):
     check_way_back(release)
     with release.step("way back"):
         release.upgrade("image.repository=etcd", once=from_guide("preUpgradeJob"))
     with release.step("the original values"):
         release.upgrade()
     release.expect_program("etcd")
+
+
+def migrate_down_to(release, number, report):
+    # A pod whose stop hook has removed its member makes no check, so the partition must hold the rollout.
+    release.upgrade("image.repository=rusd", once=f"updateStrategy: {{rollingUpdate: {{partition: {number}}}}}")
+    wait_for_report(release, number, UNLISTED, report)
+
+
+def replace_stuck_pods(release):
+    """Deletes each pod that keeps the wrong image because it is not ready, until all have etcd's."""
+    def is_done():
+        pods = [pod for pod in release.pods() if "deletionTimestamp" not in pod["metadata"]]
+        for pod in pods:
+            if image_of(pod) == RUSD and not node.is_ready(pod):
+                release.kubectl("delete", "pod", pod["metadata"]["name"], "--ignore-not-found")
+        return [image_of(pod) for pod in pods] == [ETCD] * release.members
+    until("all pods have etcd's image", is_done)
+
+
+def fail_and_undo(release, number):
+    """The check of that pod fails, and the guide's second undo follows."""
+    with release.step(f"an undo at etcd-{number}"):
+        # A takeover refuses a link among etcd's files.
+        link = next(release.volume(f"data-etcd-{number}").glob("**/member")) / "link"
+        link.symlink_to("snap")
+        migrate_down_to(release, number, "would move aside")
+        release.upgrade("image.repository=etcd", once=from_guide("preUpgradeJob"))
+        replace_stuck_pods(release)
+        link.unlink()
+        listed = [each for each in range(3) if is_listed(release, each)]
+        for each in listed:
+            wait_until_it_serves(release, each)
+        release.upgrade()
+        for each in sorted(set(range(3)) - set(listed), reverse=True):
+            if not is_listed(release, each):
+                lose_volumes(release, [each])
+            wait_until_it_serves(release, each)
+    release.expect_program("etcd")
+
+
+def undo(release):
+    """A chart: an undo at the first pod of a migration, and one at the second. It has three members."""
+    release.upgrade("image.repository=etcd")
+    fill(release)
+    with release.step("an undo at etcd-2"):
+        migrate_down_to(release, 2, "the checks have passed")
+        release.roll_back()
+    fail_and_undo(release, 1)
+
+
+def late_undo(release):
+    """A chart: an undo at the last of three pods."""
+    release.upgrade("image.repository=etcd")
+    fill(release)
+    fail_and_undo(release, 0)
+
+
+def recovery(release):
+    """A chart with disasterRecovery and an old snapshot: the stop, an undo, the migration and the way back. It has three members."""
+    release.upgrade("image.repository=etcd", *RECOVERY_ON)
+    fill(release)
+    save_snapshot(release, "old")
+    with release.step("the stop at the first pod, and an undo"):
+        release.upgrade("image.repository=rusd")
+        assert wait_for_report(release, 2, "with disasterRecovery", UNLISTED, "the checks have passed") == "with disasterRecovery"
+        release.expect_program("etcd")
+        release.roll_back()
+        replace_stuck_pods(release)
+    for name, value in (("turning it off", "disasterRecovery.enabled=false"), ("migration", "image.repository=rusd"), ("turning it on", RECOVERY_ON[0])):
+        with release.step(name):
+            release.upgrade(value)
+    go_back(release)
 
 
 def install(release, *values):
@@ -117,10 +219,9 @@ def operations(release):
 
 def snapshots(release):
     """The snapshot job, the loss of all volumes, and a new release from that snapshot."""
-    install(release, "disasterRecovery.enabled=true", "disasterRecovery.cronjob.schedule=0 0 29 2 *")
+    install(release, *RECOVERY_ON)
     for job in ("oldest", "older", "newer"):
-        release.kubectl("create", "job", job, "--from=cronjob/etcd-snapshotter")
-        release.kubectl("wait", f"job/{job}", "--for=condition=complete", f"--timeout={node.TIMEOUT_SECS}s")
+        save_snapshot(release, job)
     [_, saved] = sorted(release.volume("etcd-snapshotter").iterdir())
     covered = list(release.acknowledged)
     with release.step("all pods deleted, and nothing restored"):
@@ -146,7 +247,7 @@ def snapshots(release):
             "startFromSnapshot.snapshotFilename=initial.db")
 
 
-SCENARIOS = {each.__name__: each for each in (manifest, migration, operations, snapshots)}
+SCENARIOS = {each.__name__: each for each in (manifest, migration, undo, late_undo, recovery, operations, snapshots)}
 parser = argparse.ArgumentParser(prog="kubelet-test.sh")
 parser.add_argument("--chart", default=HERE / "chart")
 parser.add_argument("--members", type=int, default=3)
@@ -171,5 +272,5 @@ if __name__ == "__main__":
     options = parser.parse_args()
     node.start()
     for each in options.scenarios:
-        play(each, Release(each.__name__, options))
+        play(each, Release(each.__name__.replace("_", "-"), options))
     print(f"{len(options.scenarios)} passed, 0 failed")

@@ -8,7 +8,7 @@
 {{- $env = merge $env (dict (print "ETCD_" $name) $value (print "ETCD_PEER_" $name) $value) }}
 {{- end }}
 {{- end }}
-securityContext: {runAsUser: 1001, runAsGroup: 1001, fsGroup: 1001}
+securityContext: {fsGroup: 1001{{ if $values.containerSecurityContext.enabled }}, runAsUser: 1001, runAsGroup: 1001{{ end }}}
 containers:
   - name: etcd
     image: localhost/{{ $values.image.repository }}:{{ $values.image.tag }}

@@ -34,6 +34,7 @@ spec:
   replicas: {{ .Values.replicaCount }}
   serviceName: etcd-headless
   podManagementPolicy: Parallel
+  updateStrategy: {{ toJson .Values.updateStrategy }}
   selector: {matchLabels: {app: etcd}}
   template:
     metadata: {labels: {{ merge (dict "app" "etcd") .Values.podLabels | toJson }}}
