@@ -175,7 +175,8 @@ def recovery(release):
     save_snapshot(release, "old")
     with release.step("the stop at the first pod, and an undo"):
         release.upgrade("image.repository=rusd")
-        assert wait_for_report(release, 2, "with disasterRecovery", UNLISTED, "the checks have passed") == "with disasterRecovery"
+        report = wait_for_report(release, 2, "with disasterRecovery", UNLISTED, "the checks have passed")
+        assert report == "with disasterRecovery", "the first pod lets the rollout go on"
         release.expect_program("etcd")
         release.roll_back()
         replace_stuck_pods(release)
