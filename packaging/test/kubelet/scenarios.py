@@ -183,6 +183,8 @@ def recovery(release):
     for name, value in (("turning it off", "disasterRecovery.enabled=false"), ("migration", "image.repository=rusd"), ("turning it on", RECOVERY_ON[0])):
         with release.step(name):
             release.upgrade(value)
+    # Some charts have deleted the old snapshot with its claim.
+    save_snapshot(release, "new")
     go_back(release)
 
 

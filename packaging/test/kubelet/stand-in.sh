@@ -55,11 +55,13 @@ add_member() {
 }
 
 prepare() {
-    local pods pod url entry healthy=()
+    local pods pod url entry healthy=() patience=2s
+    # A busy machine must not look like a disaster.
+    [ ! -d "$data/member" ] || patience=10s
     IFS=, read -ra pods <<<"$ETCD_INITIAL_CLUSTER"
     for pod in "${pods[@]}"; do
         url=${own/$ETCD_NAME./${pod%%=*}.}
-        if [ "$url" != "$own" ] && ETCDCTL_ENDPOINTS=$url etcdctl endpoint health --command-timeout=2s; then healthy+=("$url"); fi
+        if [ "$url" != "$own" ] && ETCDCTL_ENDPOINTS=$url etcdctl endpoint health --{dial,command}-timeout=$patience; then healthy+=("$url"); fi
     done
     local -x ETCDCTL_ENDPOINTS=${healthy[0]:-}
     if [ ! -d "$data/member" ] && [ ! -s "$removal_record" ]; then
