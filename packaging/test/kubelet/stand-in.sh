@@ -55,13 +55,14 @@ add_member() {
 }
 
 prepare() {
-    local pods pod url entry healthy=() patience=2s
-    # A busy machine must not look like a disaster.
-    [ ! -d "$data/member" ] || patience=10s
+    local pods pod url entry healthy=()
+    # A busy machine must not look like a disaster. A new pod has nothing to lose, and often nobody to ask.
+    local -x ETCDCTL_DIAL_TIMEOUT=10s ETCDCTL_COMMAND_TIMEOUT=10s
+    [ -d "$data/member" ] || ETCDCTL_DIAL_TIMEOUT=3s ETCDCTL_COMMAND_TIMEOUT=3s
     IFS=, read -ra pods <<<"$ETCD_INITIAL_CLUSTER"
     for pod in "${pods[@]}"; do
         url=${own/$ETCD_NAME./${pod%%=*}.}
-        if [ "$url" != "$own" ] && ETCDCTL_ENDPOINTS=$url etcdctl endpoint health --{dial,command}-timeout=$patience; then healthy+=("$url"); fi
+        if [ "$url" != "$own" ] && ETCDCTL_ENDPOINTS=$url etcdctl endpoint health; then healthy+=("$url"); fi
     done
     local -x ETCDCTL_ENDPOINTS=${healthy[0]:-}
     if [ ! -d "$data/member" ] && [ ! -s "$removal_record" ]; then
