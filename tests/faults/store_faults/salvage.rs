@@ -97,7 +97,10 @@ async fn a_member_that_crashes_soon_after_its_restore_has_lost_nothing() {
     );
     rusd_in(&root, &Vec::from_iter(restore.split(' ')), 0);
     cluster.start(0);
-    retry("a put", || client.put("new", value(1))).await;
+    // They fill a frame, which is then written.
+    for number in 1..=6 {
+        retry("a put", || client.put(format!("k{number}"), value(number))).await;
+    }
     let part = value(1).into_bytes()[500..532].to_vec();
     let is_stored = || {
         let folders = std::fs::read_dir(root.join("restored/member")).ok()?.flatten();

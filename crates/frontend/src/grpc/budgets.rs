@@ -12,7 +12,7 @@ const CONCURRENT_SNAPSHOTS_MAX: usize = 4;
 /// The read-ahead budget is the memory limit divided by this.
 const READ_AHEAD_DIVISOR: u64 = 64;
 const READ_AHEAD_BYTES_MIN: u64 = 16 << 20;
-/// This many tasks of each kind run at once. A further call waits, and has no effect if it gives up.
+/// This many tasks of each kind run at once. A further call waits, and may still give up.
 const MAINTENANCE_TASKS_MAX: usize = 2;
 
 /// The budgets of one member.

@@ -45,8 +45,8 @@ pub struct SendTimeout {
 }
 
 impl SendTimeout {
-    /// For a response that has pinned the history at this compact revision. With `None`, it has read
-    /// all its data.
+    /// For a response that has pinned the history at this compact revision. With `None`, it has
+    /// read all its data.
     pub fn new(server: Arc<Server>, pinned: Option<i64>) -> Self {
         Self::with(move |is_behind| {
             let is_needed = server.state.store().needs_history_after(pinned?)
