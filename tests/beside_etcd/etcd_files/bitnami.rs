@@ -112,6 +112,12 @@ async fn the_data_stays_with_the_owner_of_its_directory() {
         }
         fs::set_permissions(cluster.root(), fs::Permissions::from_mode(0o755)).expect("changed");
         if is_pod {
+            // A pod stays root if a variable names a file of root's, as those of cargo may.
+            cluster.members[0].setup = Some(std::sync::Arc::new(|command| {
+                for (name, _) in std::env::vars_os().filter(|(name, _)| name != "PATH") {
+                    command.env_remove(name);
+                }
+            }));
             start_pod(&mut cluster, 0, &[]);
         } else {
             cluster.members[0].binary = rusd();
