@@ -227,7 +227,13 @@ async fn a_pod_that_wrongly_bootstrapped_joins_at_its_next_start() {
     let new = cluster.add(&QUICK);
     cluster.initial_cluster = cluster.peers();
     as_pod(&mut cluster, new, new);
+    cluster.kill(0);
     cluster.start(new);
+    eventually("a wait", || async {
+        cluster.log(new).contains("waiting for a quorum").then_some(())
+    })
+    .await;
+    cluster.start(0);
     must_exit(&mut cluster, new, "already belongs to a cluster").await;
     as_pod(&mut cluster, new, 0);
     cluster.start(new);
