@@ -5,6 +5,7 @@ use rusd::pb::etcdserverpb as pb;
 use rusd_testkit::client::Client;
 use rusd_testkit::cluster::Cluster;
 use rusd_testkit::{eventually, tool};
+use tonic::transport::Endpoint;
 
 /// The quota in etcd's own tests.
 const QUOTA: &str = "--quota-backend-bytes=53248";
@@ -153,22 +154,27 @@ async fn garbage_raises_no_alarm_but_live_data_does() {
     }
 }
 
-/// The snapshot is larger than the buffers on its way, so it pins the history until it is read.
-#[tokio::test]
-async fn a_snapshot_ends_before_the_garbage_that_it_holds_back_stops_writes() {
-    let cluster = Cluster::running(1, &["--quota-backend-bytes=16000000"]).await;
-    let client = Client::long_timeout(&cluster.members[0].client_url());
+/// Fills three quarters of the quota, and begins a snapshot that nobody reads. It is larger than
+/// the buffers on its way, so it pins the history. Then overwrites and compacts these megabytes.
+/// The snapshot must give way, with an error that says why, and no write may fail.
+async fn assert_snapshot_gives_way(garbage_megabytes: usize) {
+    let mut cluster = Cluster::running(1, &["--quota-backend-bytes=16000000"]).await;
+    let url = cluster.members[0].client_url();
+    let client = Client::long_timeout(&url);
     let put = |number: usize| client.put(format!("k{}", number % 12), vec![b'v'; 1_000_000]);
     for number in 0..12 {
         put(number).await.expect("there is room");
     }
-    let mut reader = Client::long_timeout(&cluster.members[0].client_url());
+    // Buffered bytes count as read, so a small window keeps the test short.
+    let endpoint = Endpoint::from_shared(url).expect("a URL").initial_stream_window_size(64 << 10);
+    let mut reader = Client::over(endpoint.connect_lazy());
     let snapshot = reader.maintenance.snapshot(pb::SnapshotRequest {}).await.expect("a stream");
-    for number in 12..50 {
+    for number in 12..12 + garbage_megabytes {
         let revision = put(number).await.expect("garbage does not count");
         compact_logically(&client, revision).await;
     }
     assert_eq!(alarms(&client).await.len(), 0);
+    cluster.members[0].process().wait_line("failed to send a snapshot to a client").await;
     let mut blobs = snapshot.into_inner();
     let error = loop {
         match blobs.message().await {
@@ -178,6 +184,17 @@ async fn a_snapshot_ends_before_the_garbage_that_it_holds_back_stops_writes() {
     };
     assert_eq!(error.code(), tonic::Code::Unavailable);
     assert!(error.message().contains("a compaction waits"), "{error}");
+}
+
+#[tokio::test]
+async fn a_snapshot_ends_before_the_garbage_that_it_holds_back_stops_writes() {
+    assert_snapshot_gives_way(38).await;
+}
+
+/// The garbage is far from stopping writes, so only the minimum rate ends this snapshot.
+#[tokio::test]
+async fn a_snapshot_below_the_minimum_rate_ends_while_space_is_short() {
+    assert_snapshot_gives_way(4).await;
 }
 
 #[tokio::test]
