@@ -1,4 +1,4 @@
-//! The patches that plant bugs for the simulation still apply, and the manual has a row for each.
+//! The patches that plant bugs for the simulation still apply, and each says what it breaks.
 
 use crate::source::{read, root};
 
@@ -11,12 +11,12 @@ fn before(hunk: &str) -> String {
 }
 
 #[test]
-fn each_planted_bug_applies_and_is_published() {
-    let manual = read("docs/testing.md");
+fn each_planted_bug_applies_and_is_described() {
     let entries = std::fs::read_dir(root().join(FOLDER)).expect("a directory");
     let names: Vec<String> =
         entries.map(|entry| entry.expect("an entry").file_name().display().to_string()).collect();
-    assert!(names.len() >= 15, "{names:?}");
+    let count = format!("lists all {}.", names.len());
+    assert!(read("docs/testing.md").contains(&count), "docs/testing.md must say: {count}");
     for name in names {
         let patch = read(&format!("{FOLDER}/{name}"));
         assert!(patch.contains("\n@@ "), "{name} changes nothing");
@@ -26,6 +26,7 @@ fn each_planted_bug_applies_and_is_published() {
                 assert!(read(path).contains(&before(hunk)), "{name} no longer applies to {path}");
             }
         }
-        assert!(manual.contains(&format!("{FOLDER}/{name}")), "docs/testing.md lacks {name}");
+        let sentence = patch.lines().next().expect("a line");
+        assert!(sentence.ends_with('.'), "{name} must begin with a sentence about its bug");
     }
 }

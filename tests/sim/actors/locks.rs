@@ -1,6 +1,9 @@
 //! Clients of the Lock and Election services. They give up calls at random moments, repeat them on
 //! any member with the same lease, and may cancel the old call only after that. Their leases
 //! outlast the run, so a client holds from its successful call until it first tries to release.
+//!
+//! There is one holder, who keeps its key. A waiter whose lease has ended fails, and all others
+//! succeed after the faults. No member calls the revision of a successful call a future one.
 
 use crate::cluster::{Cluster, name};
 use crate::leases;
