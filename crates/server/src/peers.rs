@@ -108,32 +108,36 @@ impl StateRoster {
         self.has_joined.store(true, Ordering::Release);
     }
 
-    /// Tracks the applied membership: ids, peer URLs and this member's role. Runs until
+    /// Tracks the applied membership: ids, peer URLs and this member's role. The future runs until
     /// the state is dropped.
-    pub async fn follow(self: Arc<Self>, consensus: Arc<Consensus>) {
+    ///
+    /// The roster is current when this call returns. openraft's start has applied committed entries
+    /// since [`Self::new`], and a peer must not be admitted by the state from before them. After a
+    /// crash that state may be empty, and would then match any incarnation.
+    pub fn follow(self: Arc<Self>, consensus: Arc<Consensus>) -> impl Future<Output = ()> + Send {
         let mut changed = self.state.members_changed();
-        loop {
-            changed.borrow_and_update();
-            self.refresh();
-            // The position is read first, so that it is never newer than the record.
-            let at = self.state.membership_position().unwrap_or_default();
-            let members = self.state.members();
-            let own = members.iter().find(|record| record.id == consensus.member_id());
-            consensus.role.update(|sources| {
-                (sources.by_record, sources.record_at) = (own.map(MemberRecord::role), at.index);
-            });
-            let links = consensus.links();
-            links
-                .table
-                .update(members.into_iter().map(|member| (member.id, member.peer_urls)), |id| {
-                    self.state.is_removed(id)
-                });
-            if self.state.is_removed(consensus.member_id()) {
-                links.fenced.set(FencingReason::Removed);
+        self.adopt_members(&consensus);
+        async move {
+            while changed.changed().await.is_ok() {
+                self.adopt_members(&consensus);
             }
-            if changed.changed().await.is_err() {
-                return;
-            }
+        }
+    }
+
+    fn adopt_members(&self, consensus: &Consensus) {
+        self.refresh();
+        // The position is read first, so that it is never newer than the record.
+        let at = self.state.membership_position().unwrap_or_default();
+        let members = self.state.members();
+        let own = members.iter().find(|record| record.id == consensus.member_id());
+        consensus.role.update(|sources| {
+            (sources.by_record, sources.record_at) = (own.map(MemberRecord::role), at.index);
+        });
+        let links = consensus.links();
+        let urls = members.into_iter().map(|member| (member.id, member.peer_urls));
+        links.table.update(urls, |id| self.state.is_removed(id));
+        if self.state.is_removed(consensus.member_id()) {
+            links.fenced.set(FencingReason::Removed);
         }
     }
 }
