@@ -7,6 +7,7 @@ use crate::cluster::{Cluster, Seats, name, wipe};
 use crate::episodes::{Demand, beside};
 use crate::operator::{Outcome, Task};
 use crate::requests::{RETRY_DELAY, retry};
+use crate::world::SECOND_SITE_SEATS;
 use rusd::pb::etcdserverpb::{Member, MemberListRequest};
 use rusd_sim::protocol::Command;
 use tokio::time::{sleep, timeout};
@@ -33,9 +34,8 @@ pub async fn remove(cluster: &Cluster) {
 }
 
 pub async fn replace(cluster: &Cluster) {
-    let standbys = cluster.standbys();
-    if !standbys.is_empty() && cluster.chance(0.3) {
-        let replacement = replace_seat(cluster, cluster.pick(&standbys));
+    if !cluster.standbys().is_empty() && cluster.chance(0.3) {
+        let replacement = replace_seat(cluster, standby_to_replace(cluster).await);
         return beside(cluster, Demand::Progress, replacement).await;
     }
     ensure_voters(cluster, 3).await;
@@ -44,6 +44,15 @@ pub async fn replace(cluster: &Cluster) {
         return replace_despite_failures(cluster, seat).await;
     }
     without_standbys(cluster, beside(cluster, Demand::Progress, replace_seat(cluster, seat))).await;
+}
+
+/// A switch can leave more standbys than may be added. As the guide says, the operator removes the
+/// surplus before one can get a new ID.
+pub async fn standby_to_replace(cluster: &Cluster) -> usize {
+    while cluster.standbys().len() > SECOND_SITE_SEATS {
+        remove_seat(cluster, cluster.standbys()[0]).await;
+    }
+    cluster.pick(&cluster.standbys())
 }
 
 pub async fn ensure_voters(cluster: &Cluster, count: usize) {

@@ -100,10 +100,7 @@ pub async fn rejoin(cluster: &Cluster) {
         seat
     } else {
         ensure_standbys(cluster).await;
-        while cluster.standbys().len() > SECOND_SITE_SEATS {
-            remove_seat(cluster, cluster.standbys()[0]).await;
-        }
-        cluster.pick(&cluster.standbys())
+        members::standby_to_replace(cluster).await
     };
     beside(cluster, Demand::Progress, rejoin_seat(cluster, seat)).await;
 }
