@@ -15,6 +15,7 @@ fn each_planted_bug_applies_and_is_described() {
     let entries = std::fs::read_dir(root().join(FOLDER)).expect("a directory");
     let names: Vec<String> =
         entries.map(|entry| entry.expect("an entry").file_name().display().to_string()).collect();
+    assert!(names.len() >= 15, "{names:?}");
     let count = format!("lists all {}.", names.len());
     assert!(read("docs/testing.md").contains(&count), "docs/testing.md must say: {count}");
     for name in names {
