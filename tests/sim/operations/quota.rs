@@ -18,8 +18,11 @@ const VALUE_BYTES: usize = 40_000;
 pub async fn run(cluster: &Cluster) {
     let status = until_ok(cluster, async |client| client.status().await).await;
     let quota = format!("--quota-backend-bytes={}", status.db_size + ROOM_BYTES);
-    cluster.restart_all_with(vec![quota]).await;
     cluster.backup.iter().for_each(|backup| backup.is_space_short.set(true));
+    restart_all(cluster, vec![quota]);
+    for seat in cluster.voters() {
+        until_ok_at(seat, async |client| client.get("other/alive").await).await;
+    }
     let ledger = Ledger::new(format!("other/quota/{}/", cluster.memory.number.get()));
     let has_alarm = async || {
         let found = timeout(REQUEST_TIMEOUT, alarms(any_voter(cluster))).await;
@@ -51,11 +54,16 @@ pub async fn run(cluster: &Cluster) {
         .await;
     }
     // The clients go on writing, so an alarm may return until the quota is gone.
-    cluster.members().into_iter().for_each(|seat| cluster.stop(seat, Command::Kill));
-    cluster.extra_flags.take();
-    cluster.members().into_iter().for_each(|seat| cluster.restart(seat));
+    restart_all(cluster, Vec::new());
     until_ok(cluster, async |client| disarm(client).await).await;
     cluster.backup.iter().for_each(|backup| backup.is_space_short.set(false));
+}
+
+/// Unlike other restarts, this one demands no write. The clients may have filled the store already.
+fn restart_all(cluster: &Cluster, flags: Vec<String>) {
+    cluster.members().into_iter().for_each(|seat| cluster.stop(seat, Command::Kill));
+    cluster.extra_flags.replace(flags);
+    cluster.members().into_iter().for_each(|seat| cluster.restart(seat));
 }
 
 /// Whether every voter refuses even a small write.
