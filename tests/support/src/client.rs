@@ -143,7 +143,13 @@ pub fn channel_over(dialer: Dialer, url: &str, timeout: Duration) -> Channel {
     let (dialer, urls) = (dialer.for_clients(), [url.to_owned()]);
     let connector = tower::service_fn(move |_| {
         let (dialer, urls) = (dialer.clone(), urls.clone());
-        async move { dialer.dial(&urls).await.map(TokioIo::new) }
+        async move {
+            let stream = dialer.dial(&urls).await?;
+            // tonic's timeout ends with the headers. Only a probe shows that the server's host has
+            // lost its power before the body.
+            stream.fail_when_stalled(crate::TEST_TIMEOUT);
+            std::io::Result::Ok(TokioIo::new(stream))
+        }
     });
     // The dialer does the TLS, which tonic would otherwise want to do.
     endpoint(&url.replace("https:", "http:"), timeout).connect_with_connector_lazy(connector)

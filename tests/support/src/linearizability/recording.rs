@@ -2,6 +2,7 @@
 //! members' URLs, so it serves both real clusters (`trial`) and simulated ones (`tests/sim`).
 
 use super::{bulk, lease_checker, owners, settle, workload};
+use crate::TEST_TIMEOUT;
 use crate::linearizability::checker::{self, Violation};
 use crate::linearizability::clients::{self, Members, Shared};
 use crate::linearizability::history::{Call, Log, Operation, Response};
@@ -19,6 +20,7 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use tokio::task::JoinSet;
+use tokio::time::timeout;
 
 /// Number of watchers that follow everything. Together they give the log.
 const FULL_WATCHERS: usize = 2;
@@ -135,8 +137,10 @@ impl Recording {
     /// Stops clients and watchers, and checks their history. The members must be healthy.
     pub async fn verify(mut self, members: &Members) -> Verdict {
         self.shared.stop.store(true, Ordering::Relaxed);
-        std::mem::take(&mut self.clients).join_all().await;
         let mut found = Vec::new();
+        // A client finds a dead connection after two of these timeouts.
+        let ended = timeout(TEST_TIMEOUT * 3, std::mem::take(&mut self.clients).join_all()).await;
+        found.extend(ended.err().map(|_| "a response has begun, and never ends".to_owned()));
         lease_checker::wait_all_expired(members, &mut found).await;
         let newest = settle::newest(members, &mut found).await;
         let watchers = &self.following.get().expect("it has a base").watchers;
