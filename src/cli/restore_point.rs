@@ -150,7 +150,13 @@ impl Chosen {
         let chosen = Self { reader, resolved, word, member, has_other_members };
         if let Some(used) = chosen.used() {
             if used.highest.revision > start && !is_running(used.highest) {
-                return Err(used.into());
+                // A wrong clock or a failing upload makes a running cluster look stopped.
+                let now = format_time(now_ms());
+                return Err(format!(
+                    "{used}. That cluster seems to have stopped, because this host's time is {now}. \
+                     If it runs, correct the clocks, or use `rusd replace`"
+                )
+                .into());
             }
             print_stderr(&format!("Warning: {used}.\n"));
         }

@@ -7,7 +7,7 @@ use crate::checks;
 use crate::cluster::{Cluster, name, wipe};
 use crate::episodes::{Demand, beside};
 use crate::operator::{self, words};
-use crate::requests::{RETRY_DELAY, revision_at};
+use crate::requests::{RETRY_DELAY, revision_at, until_ok};
 use rusd_sim::protocol::Command;
 use rusd_testkit::linearizability::lineage::Descent;
 use tokio::time::sleep;
@@ -145,6 +145,15 @@ async fn restore(cluster: &Cluster, seat: usize, flags: &mut Vec<String>) -> boo
         }
     }
     let mut outcome = operator::run(cluster, Some(seat), line.clone()).await;
+    if outcome.output.contains("If it runs, correct the clocks") {
+        // The upload that looks old may itself come from a wrong clock.
+        cluster.correct_clocks();
+        while outcome.output.contains("If it runs, correct the clocks") {
+            until_ok(cluster, async |client| client.put("other/alive", "yes").await).await;
+            sleep(RETRY_DELAY * 10).await;
+            outcome = operator::run(cluster, Some(seat), line.clone()).await;
+        }
+    }
     // A host that has joined cannot always tell that the founders had the default token.
     if outcome.output.contains("or etcd-cluster if they have none") {
         let line = [line, words("--initial-cluster-token=etcd-cluster")].concat();
