@@ -147,7 +147,11 @@ impl Dialer {
                 let proxy = self.proxy.as_ref().filter(|proxy| proxy.applies_to(&host, port));
                 let stream = match proxy {
                     Some(proxy) => proxy.tunnel(&host, port).await?,
-                    None => tcp::connect(&host, port, self.from, skipped_addresses).await?,
+                    None => {
+                        // The other half is left for the address that starts next.
+                        let delay_max = self.connect_timeout.unwrap_or(CONNECT_TIMEOUT) / 2;
+                        tcp::connect(&host, port, self.from, skipped_addresses, delay_max).await?
+                    }
                 };
                 stream.set_nodelay(true)?;
                 let address = Address::Tcp(stream.peer_addr()?);

@@ -19,27 +19,37 @@ const ATTEMPT_DELAY: Duration = Duration::from_millis(250);
 /// # Errors
 /// The name does not resolve, or every address has failed.
 pub async fn connect_tcp(host: &str, port: u16) -> io::Result<TcpStream> {
-    connect(host, port, None, 0).await
+    connect(host, port, None, 0, ATTEMPT_DELAY).await
 }
 
 /// Like [`connect_tcp`], from the source address `from`. The first `skipped` addresses start last.
+/// Once all have been skipped, an address gets a head start of up to `delay_max`.
 pub(crate) async fn connect(
     host: &str,
     port: u16,
     from: Option<IpAddr>,
     skipped: usize,
+    delay_max: Duration,
 ) -> io::Result<TcpStream> {
     let mut addresses = alternate_families(dns::resolve(host, port).await?);
     addresses.retain(|to| from.is_none_or(|from| from.is_ipv4() == to.is_ipv4()));
-    let Some(skipped) = skipped.checked_rem(addresses.len()) else {
+    let Some(first) = skipped.checked_rem(addresses.len()) else {
         let text = match from {
             Some(from) => format!("{host} can't be reached from {from}"),
             None => format!("{host} has no address"),
         };
         return Err(io::Error::new(io::ErrorKind::AddrNotAvailable, text));
     };
-    addresses.rotate_left(skipped);
-    race(addresses, |to| connect_address(from, to)).await
+    addresses.rotate_left(first);
+    let delay = head_start(skipped / addresses.len(), delay_max);
+    race(addresses, delay, |to| connect_address(from, to)).await
+}
+
+/// The head start after each address has been first for this many `rounds`, and a wrong server has
+/// always won. It grows, because a near server beats a distant one even if it starts last.
+fn head_start(rounds: usize, delay_max: Duration) -> Duration {
+    let factor = u32::try_from(rounds).ok().and_then(|rounds| 2_u32.checked_pow(rounds));
+    ATTEMPT_DELAY.saturating_mul(factor.unwrap_or(u32::MAX)).min(delay_max).max(ATTEMPT_DELAY)
 }
 
 async fn connect_address(from: Option<IpAddr>, to: SocketAddr) -> io::Result<TcpStream> {
@@ -60,6 +70,7 @@ fn alternate_families(addresses: Vec<SocketAddr>) -> Vec<SocketAddr> {
 
 async fn race<T, F: Future<Output = io::Result<T>>>(
     addresses: Vec<SocketAddr>,
+    delay: Duration,
     connect: impl Fn(SocketAddr) -> F,
 ) -> io::Result<T> {
     let mut waiting = addresses.into_iter();
@@ -76,7 +87,7 @@ async fn race<T, F: Future<Output = io::Result<T>>>(
                 Some(Err(newer)) => error = newer,
                 None => return Err(error),
             },
-            () = tokio::time::sleep(ATTEMPT_DELAY), if waiting.len() > 0 => {}
+            () = tokio::time::sleep(delay), if waiting.len() > 0 => {}
         }
     }
 }
@@ -88,6 +99,11 @@ mod tests {
 
     /// Races addresses that behave as their ports say. Returns the winner's port and the time.
     async fn winner(ports: &[u16]) -> (Result<u16, io::ErrorKind>, Duration) {
+        winner_after(0, ports).await
+    }
+
+    async fn winner_after(rounds: usize, ports: &[u16]) -> (Result<u16, io::ErrorKind>, Duration) {
+        let delay = head_start(rounds, Duration::from_secs(2));
         let began = tokio::time::Instant::now();
         let addresses = ports.iter().map(|port| ([127, 0, 0, 1], *port).into()).collect();
         let connect = |to: SocketAddr| async move {
@@ -101,7 +117,7 @@ mod tests {
                 }
             }
         };
-        (race(addresses, connect).await.map_err(|error| error.kind()), began.elapsed())
+        (race(addresses, delay, connect).await.map_err(|error| error.kind()), began.elapsed())
     }
 
     #[tokio::test(start_paused = true)]
@@ -111,6 +127,14 @@ mod tests {
         assert_eq!(winner(&[1, 2, 10]).await, (Ok(10), millis(10)));
         assert_eq!(winner(&[900, 0, 1]).await, (Ok(900), millis(900)), "a slow one goes on");
         assert_eq!(winner(&[1, 2]).await, (Err(ConnectionRefused), Duration::ZERO));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_distant_server_wins_at_last_against_a_near_wrong_one() {
+        assert_eq!(winner_after(0, &[1100, 60]).await.0, Ok(60));
+        assert_eq!(winner_after(3, &[1100, 60]).await.0, Ok(1100));
+        let after_silence = (Ok(10), Duration::from_millis(2010));
+        assert_eq!(winner_after(usize::MAX, &[0, 10]).await, after_silence);
     }
 
     #[test]
