@@ -134,7 +134,8 @@ impl Client {
 pub fn channel(url: &str, timeout: Duration) -> Channel {
     match DIALER.get() {
         Some(dialer) => channel_over(dialer.clone(), url, timeout),
-        None => endpoint(url, timeout).connect_lazy(),
+        // It sends probes for the same reason as `channel_over`.
+        None => endpoint(url, timeout).tcp_keepalive(Some(crate::TEST_TIMEOUT * 2)).connect_lazy(),
     }
 }
 
