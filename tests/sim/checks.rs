@@ -84,10 +84,14 @@ fn healthy_quorum(cluster: &Cluster) -> Option<Seats> {
 
 /// Demands service from every member that is not cut off on purpose. All faults must be healed.
 pub async fn recovery(cluster: &Cluster) {
+    served_by(cluster, &connected_members(cluster)).await;
+}
+
+/// All members except those that an operation has cut off from the voters.
+pub fn connected_members(cluster: &Cluster) -> Vec<usize> {
     let (mut seats, voters) = (cluster.members(), cluster.voters());
-    let is_cut_off = |seat| cluster.severed_links.borrow().contains(&(seat, voters[0]));
-    seats.retain(|seat| !is_cut_off(*seat));
-    served_by(cluster, &seats).await;
+    seats.retain(|seat| !cluster.severed_links.borrow().contains(&(*seat, voters[0])));
+    seats
 }
 
 /// Demands service from each of these members.

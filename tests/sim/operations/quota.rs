@@ -1,6 +1,7 @@
 //! A store that reaches its quota during a fault. Every member then refuses writes, a refused write
 //! has no effect, and the documented remedy ends the refusals.
 
+use crate::checks::connected_members;
 use crate::cluster::{Cluster, name};
 use crate::episodes::{Demand, beside};
 use crate::ledger::{Ledger, Outcome};
@@ -20,9 +21,12 @@ pub async fn run(cluster: &Cluster) {
     let quota = format!("--quota-backend-bytes={}", status.db_size + ROOM_BYTES);
     cluster.backup.iter().for_each(|backup| backup.is_space_short.set(true));
     restart_all(cluster, vec![quota]);
-    for seat in cluster.voters() {
-        until_ok_at(seat, async |client| client.get("other/alive").await).await;
-    }
+    let reads = async {
+        for seat in connected_members(cluster) {
+            until_ok_at(seat, async |client| client.get("other/alive").await).await;
+        }
+    };
+    cluster.within(1, "the restart with a quota", reads).await;
     let ledger = Ledger::new(format!("other/quota/{}/", cluster.memory.number.get()));
     let has_alarm = async || {
         let found = timeout(REQUEST_TIMEOUT, alarms(any_voter(cluster))).await;
