@@ -5,6 +5,7 @@ use crate::cluster::{Cluster, client_url, name, names};
 use crate::requests::{REQUEST_TIMEOUT, RETRY_DELAY, until_ok};
 use crate::world::Feature;
 use crate::{leases, proxies, security};
+use bytes::Bytes;
 use futures::future::join_all;
 use prost::Message;
 use rusd::pb::etcdserverpb as pb;
@@ -66,14 +67,8 @@ pub async fn check(cluster: &Cluster, start: Instant, end: Instant) {
         let calls = async {
             tokio::time::sleep_until(start.into()).await;
             while Instant::now() < end {
-                match timeout(REQUEST_TIMEOUT * 2, call_each(&balancer, id)).await {
-                    Ok(Ok(())) => {}
-                    Ok(Err((method, Failure::Error(seat, _, error)))) => cluster.violation(
-                        format!("{method} fails through {route}: {}: {error}", name(seat)),
-                    ),
-                    Ok(Err((method, Failure::Silence(seat)))) => cluster
-                        .violation(format!("{method} through {route} is lost at {}", name(seat))),
-                    Err(_) => cluster.violation(format!("calls through {route} do not end")),
+                if let Err(problem) = call_each(&balancer, id).await {
+                    cluster.violation(format!("through {route}, {problem}"));
                 }
                 sleep(RETRY_DELAY * 3).await;
             }
@@ -90,16 +85,33 @@ pub async fn check(cluster: &Cluster, start: Instant, end: Instant) {
     }
 }
 
-async fn call_each(balancer: &Balancer, id: i64) -> Result<(), (&'static str, Failure)> {
+async fn call_each(balancer: &Balancer, id: i64) -> Result<(), String> {
     let put = pb::PutRequest { key: KEY.into(), ..Default::default() };
     let range = pb::RangeRequest { key: KEY.into(), ..Default::default() };
-    let (renewal, renew) = (pb::LeaseKeepAliveRequest { id }, "Lease/LeaseKeepAlive");
-    balancer.call(Kind::Write, "KV/Put", &put).await.map_err(|error| ("a put", error))?;
-    balancer.call(Kind::Read, "KV/Range", &range).await.map_err(|error| ("a read", error))?;
-    let renewed = balancer.call(Kind::Stream, renew, &renewal).await;
-    let renewed = pb::LeaseKeepAliveResponse::decode(renewed.map_err(|it| ("a renewal", it))?);
+    call(balancer, Kind::Write, "KV/Put", &put).await?;
+    call(balancer, Kind::Read, "KV/Range", &range).await?;
+    let renewal = pb::LeaseKeepAliveRequest { id };
+    let renewed = call(balancer, Kind::Stream, "Lease/LeaseKeepAlive", &renewal).await?;
+    let renewed = pb::LeaseKeepAliveResponse::decode(renewed);
     assert!(renewed.is_ok_and(|response| response.ttl > 0), "a live lease is called expired");
     Ok(())
+}
+
+/// A call may begin with a login, so it gets the time of two requests.
+async fn call(
+    balancer: &Balancer,
+    kind: Kind,
+    method: &str,
+    request: &impl Message,
+) -> Result<Bytes, String> {
+    match timeout(REQUEST_TIMEOUT * 2, balancer.call(kind, method, request)).await {
+        Ok(Ok(response)) => Ok(response),
+        Ok(Err(Failure::Error(seat, _, error))) => {
+            Err(format!("{method} fails at {}: {error}", name(seat)))
+        }
+        Ok(Err(Failure::Silence(seat))) => Err(format!("{method} is lost at {}", name(seat))),
+        Err(_) => Err(format!("{method} does not end")),
+    }
 }
 
 async fn call_json(cluster: &Cluster, start: Instant) {
