@@ -42,17 +42,28 @@ if [ -n "${FOREIGN_SCRIPTS:-}" ]; then
 fi
 image etcd $here/stand-in.sh
 
-# The node gets a cgroup below each of ours, so our limits still apply to it.
+# With cgroup v2, a group with processes cannot give controllers to its children. So this prints the
+# nearest group above that gives them those that a kubelet needs.
+with_controllers() { # with_controllers GROUP
+    local group=$1
+    until [ "$(grep -owE 'cpu|memory|pids' "$group/cgroup.subtree_control" | wc -l)" = 3 ]; do
+        group=${group%/*}
+        [ -e "$group/cgroup.procs" ] || { echo "$0: no cgroup above $1 delegates cpu, memory and pids" >&2; return 2; }
+    done
+    echo "$group"
+}
+# The node gets a cgroup as close to each of ours as possible, so that our limits still apply to it.
 while IFS=: read -r _ controller path; do
-    parent=/sys/fs/cgroup/${controller#name=}${path%/}
+    parent=$(realpath -m "/sys/fs/cgroup/${controller#name=}$path")
     [ -e "$parent/cgroup.procs" ] || continue
+    [ -n "$controller" ] || parent=$(with_controllers "$parent")
     mkdir "$parent/rusd-node-$$" && groups+=("$parent/rusd-node-$$")
     [ "$controller" != cpuset ] || cp "$parent"/cpuset.{cpus,mems} "${groups[-1]}"
 done </proc/self/cgroup
-(
-    for group in "${groups[@]}"; do echo $BASHPID >"$group/cgroup.procs"; done
-    exec unshare --net --mount --pid --ipc --uts --cgroup --kill-child --mount-proc \
-        env -i PATH="$PATH" HOME="$work" CNI="${CNI:-/usr/lib/cni}" TAG="$(scripts/package-version.sh)-shell" \
-        FOREIGN_SCRIPTS="${FOREIGN_SCRIPTS:-}" \
-        bash -c 'python3 -uB "$@"; exit' init "${DRIVER:-$here/scenarios.py}" "$@"
-)
+# Only the node's first process joins the groups. The node could not move the waiting `unshare` aside.
+# shellcheck disable=SC2016 # The inner shell expands it.
+join='for group in $NODE_GROUPS; do echo 0 >"$group/cgroup.procs" || exit; done; exec unshare --cgroup "$@"'
+unshare --net --mount --pid --ipc --uts --kill-child --mount-proc \
+    env -i PATH="$PATH" HOME="$work" CNI="${CNI:-/usr/lib/cni}" TAG="$(scripts/package-version.sh)-shell" \
+    FOREIGN_SCRIPTS="${FOREIGN_SCRIPTS:-}" NODE_GROUPS="${groups[*]}" \
+    bash -c "$join" join bash -c 'python3 -uB "$@"; exit' init "${DRIVER:-$here/scenarios.py}" "$@"
