@@ -36,6 +36,8 @@ jobs:
         suite: ${{ fromJSON(needs.list.outputs.suites) }}
     runs-on: ubuntu-24.04
     timeout-minutes: 240
+    # No kubelet has been seen to work on these runners, so its failure does not stop a release.
+    continue-on-error: ${{ inputs.tests == 'binary' && matrix.suite == 'kubelet' }}
     steps:
       - uses: actions/checkout@v4
         with:
@@ -91,6 +93,10 @@ jobs:
           chmod +x target/tested/amd64/rusd
           git config --global --add safe.directory '*'
           sudo env PATH="$PATH" HOME="$HOME" make check ONLY=${{ matrix.suite }} LONG=1 MINUTES=90 RUSD_BIN=target/tested/amd64/rusd
+
+      - name: Make root's files readable
+        if: failure()
+        run: sudo chown -R "$USER" target
 
       # A simulated seed repeats a run only with the same binary, so that is kept with the timelines.
       - name: Logs
