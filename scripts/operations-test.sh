@@ -40,8 +40,9 @@ for page in docs/*.md; do
     case $page in docs/kubernetes.md | docs/statefulsets.md | docs/envelope.md | docs/releasing.md | docs/testing.md) ;; *) pages+=("$page") ;; esac
 done
 extract_blocks "${pages[@]}"
-# Bundles need real systems, so package-test.sh runs these.
+# Bundles need real systems, and a download needs the packages, so package-test.sh runs these.
 rm "$WORK"/blocks/cluster#{set-up-with-bundles,change-the-settings,add-a-host,replace-a-host,renew-the-certificates}.1
+rm "$WORK"/blocks/install#download-a-release.1
 
 bootstrap() {
     run install#debian-package.1

@@ -4,7 +4,7 @@
 # package-test.sh [archive] [deb] [hosts] [image] [shell] [kubeadm] [chart]     without arguments, all of them
 #
 #   archive   in an empty directory: every name of the binary, a member, name resolution through
-#             /etc/hosts and DNS; other architectures under qemu
+#             /etc/hosts and DNS; the guide's download; other architectures under qemu
 #   deb       a fresh Debian (debootstrap) with its own etcd and systemd: install, upgrade (also to
 #             a version that doesn't start), purge that etcd, restore, and remove; lintian
 #   hosts     the bundles of docs/cluster.md on four such systems, each in its own network
@@ -105,7 +105,22 @@ test_archive() {
     serves "a name that a name server knows" env ETCDCTL_ENDPOINTS=http://from-server.example.test:2379 chroot "$root" /etcdctl
     serves "a short one, by resolv.conf's domain" env ETCDCTL_ENDPOINTS=http://from-server:2379 chroot "$root" /etcdctl
     ended "$member" "$names"
+    download
     other_archives
+}
+
+download() { # the commands of docs/install.md, with an intact archive and with an altered one
+    local commands dir=$WORK/download archive=rusd-v$version-$cpu-unknown-linux-musl.tar.gz
+    # shellcheck disable=SC2016 # The backticks are Markdown's.
+    commands=$(sed -n '/^## Download a release/,/^```$/p' docs/install.md | sed '1,/^```sh/d; $d')
+    mkdir -p "$dir"/{intact,altered,files}
+    env -C "$dir/intact" FILES="file://$PWD/dist" sh -c "$commands" >"$WORK/download.log"
+    has "the guide's download" "^rusd Version: $version" "$("$dir/intact/rusd" --version)"
+    cp dist/SHA256SUMS "dist/$archive" "$dir/files"
+    # tar ignores zeros after the end of an archive.
+    truncate -s +512 "$dir/files/$archive"
+    has "an altered archive is noticed" ': FAILED$' "$(env -C "$dir/altered" FILES="file://$dir/files" sh -c "$commands" 2>&1)"
+    [ ! -e "$dir/altered/rusd" ] || { echo "package-test: an altered archive is unpacked" >&2; exit 1; }
 }
 
 other_archives() { # those for other processors, in an emulator
