@@ -17,6 +17,7 @@ use rusd_backup::restore::Extras;
 use rusd_backup::restore::Restore;
 use rusd_config::{Config, Discovery, Flags, ParseError, StoreUrl, urls};
 use rusd_migration::takeover::TakeOver;
+use rusd_storage::engine::{Compression, StorageFormat};
 use rusd_storage::layout;
 use std::error::Error;
 use std::path::{Path, PathBuf};
@@ -237,6 +238,13 @@ fn check_members_known(config: &Config) -> Result<(), String> {
     }
 }
 
+/// A member with an older storage format accepts no raise of the revision, so that it can be rolled
+/// back. A restore that counted on the clock would then reuse revisions.
+fn can_add_clock(config: &Config) -> bool {
+    config.storage_format.is_none_or(|format| format == StorageFormat::Segmented)
+        && config.compression != Some(Compression::None)
+}
+
 fn restore(matches: &ArgMatches, config: &Config, flags: &Flags) -> Result<String, Box<dyn Error>> {
     log_without_flags();
     let chosen = url(matches).map(|url| Chosen::new(url, matches, Some(flags))).transpose()?;
@@ -265,6 +273,7 @@ fn restore(matches: &ArgMatches, config: &Config, flags: &Flags) -> Result<Strin
         local,
     };
     let adds_clock = restore.bump.is_some()
+        && can_add_clock(config)
         && chosen.as_ref().map_or(restore_point::given_bump(matches).is_none(), Chosen::adds_clock);
     let extras = Extras { note: note.as_deref(), adds_clock };
     let (restored, aside) = match &chosen {

@@ -300,6 +300,20 @@ async fn a_second_restore_reuses_neither_revisions_nor_terms() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_restore_into_an_older_format_does_not_count_on_the_clock() {
+    for flag in ["--rusd-storage-format=2", "--rusd-compression=none"] {
+        let mut cluster = Cluster::running(1, &[flag]).await;
+        let backup = save(&cluster, "backup.db");
+        cluster.kill(0);
+        let first = restore_with(&cluster, 0, &[], &backup, &[]);
+        assert!(first.code == Some(0) && !first.stdout.contains("clock"), "{first:?}");
+        serve(&mut cluster).await;
+        let second = restore_with(&cluster, 0, &[], &backup, &[]);
+        assert!(second.code == Some(1) && second.stderr.contains("--bump-revision="), "{second:?}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn no_restored_member_serves_a_revision_of_an_earlier_restore() {
     let mut cluster = Cluster::running(3, &STEADY).await;
     let backup = save(&cluster, "backup.db");

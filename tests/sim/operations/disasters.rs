@@ -41,13 +41,18 @@ pub fn bump_flag(cluster: &Cluster, revision: i64) -> String {
     let slowness = cluster.history.elapsed().as_micros() as i64 / 50;
     let margin = revision + BUMP + clock - slowness - cluster.history.newest();
     if margin <= 0 {
-        return format!("--bump-revision={}", cluster.history.newest() - revision + BUMP);
+        return bump_above_all(cluster, revision);
     }
     if margin < CLOCK_ERROR_MICROS {
         cluster.are_clocks_right.set(true);
         cluster.correct_clocks();
     }
     String::new()
+}
+
+/// The same without the clock's help.
+pub fn bump_above_all(cluster: &Cluster, revision: i64) -> String {
+    format!("--bump-revision={}", cluster.history.newest() - revision + BUMP)
 }
 
 /// Keeps the clients and the faults away from these members. Their processes go on.

@@ -1,7 +1,7 @@
 //! All voters are restored, from a snapshot file or from the continuous backup, as the guide says.
 //! The recorded clients check that the new cluster has exactly the chosen state.
 
-use super::disasters::{begin_era, bump_flag, conclude_era, strand};
+use super::disasters::{begin_era, bump_above_all, bump_flag, conclude_era, strand};
 use super::members::empty;
 use crate::checks;
 use crate::cluster::{Cluster, name, wipe};
@@ -44,8 +44,8 @@ pub async fn run(cluster: &Cluster) {
     let wiped = cluster.some_of(&voters, cluster.pick(&[0.0, 0.0, 0.5, 1.0]));
     wiped.iter().for_each(|seat| wipe(*seat));
     let (mut flags, descent) = match point {
-        Some((backup, (revision, window))) => {
-            let flags = backup.restore_flags(cluster, revision, &window).await;
+        Some((backup, (revision, ref window))) => {
+            let flags = backup.restore_flags(cluster, revision, window).await;
             let kept = revision..=revision;
             (flags, Descent { parent: cluster.history.era(), kept, is_bumped: true })
         }
@@ -74,6 +74,12 @@ pub async fn run(cluster: &Cluster) {
     let formats = cluster.formats.get();
     let place = cluster.between(0..formats.len());
     cluster.formats.set(&formats[place..=place]);
+    flags.push(format!("--rusd-storage-format={}", formats[place]));
+    // Without the clock and the old data, only the operator knows which revisions were used.
+    let is_default = !flags.iter().any(|flag| flag.starts_with("--bump-revision="));
+    if formats[place] != 3 && !wiped.is_empty() && is_default && point.is_none() {
+        flags.insert(0, bump_above_all(cluster, snapshot.revision));
+    }
     // Until all hosts serve, one that was delayed may add its own clock too.
     let end_gaps = cluster.history.allow_gap(0..=i64::MAX);
     restore_all(cluster, &voters, flags, late).await;
