@@ -29,6 +29,8 @@ use tonic::{Request, Status};
 const CLIENTS: usize = 2;
 const PASSWORD: &str = "first";
 const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
+/// These errors say that an earlier attempt has succeeded. A learner's refusal has the same code.
+const ALREADY_REVOKED: [&str; 2] = ["name not found", "is not granted"];
 
 #[derive(Clone, Copy, Debug, PartialEq)]
 enum Revocation {
@@ -167,8 +169,7 @@ impl Round<'_> {
         };
         match header {
             Ok(header) => Ok(revision(header)),
-            // An earlier attempt has succeeded.
-            Err(status) if status.code() == tonic::Code::FailedPrecondition => {
+            Err(status) if ALREADY_REVOKED.iter().any(|it| status.message().contains(it)) => {
                 client.put("other/alive", "yes").await
             }
             Err(status) => Err(status),
