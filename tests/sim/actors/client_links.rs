@@ -45,7 +45,7 @@ pub async fn run(cluster: &Cluster) {
         set_link(cluster, seat, None);
         let round = async {
             if cluster.world.is_fast(&cluster.members()) && cluster.chance(0.3) {
-                slow_list::run(cluster, channel).await;
+                slow_list::run(cluster, seat, channel).await;
             } else if cluster.chance(0.4) {
                 abandon_call(cluster, seat, client, cluster.pick(&SERVICES)).await;
             } else {

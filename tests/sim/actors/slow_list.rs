@@ -21,7 +21,7 @@ const VALUE_BYTES: usize = 600_000;
 /// A gRPC message begins with a flag and its length.
 const PREFIX_BYTES: usize = 5;
 
-pub async fn run(cluster: &Cluster, channel: Channel) {
+pub async fn run(cluster: &Cluster, seat: usize, channel: Channel) {
     let (key, range_end) = (&b"other/list/"[..], &b"other/list0"[..]);
     for number in 0..KEYS {
         let key = format!("other/list/{number}");
@@ -29,6 +29,8 @@ pub async fn run(cluster: &Cluster, channel: Channel) {
     }
     let list = RangeRequest { key: key.into(), range_end: range_end.into(), ..Default::default() };
     let response = channel.oneshot(request(&list)).await;
+    // The previous release ends a slow list with `INTERNAL_ERROR`.
+    let is_former = cluster.seats[seat].is_former.get();
     let delete =
         DeleteRangeRequest { key: key.into(), range_end: range_end.into(), prev_kv: false };
     until_ok(cluster, async |mut client| client.kv.delete_range(delete.clone()).await).await;
@@ -47,7 +49,8 @@ pub async fn run(cluster: &Cluster, channel: Channel) {
             println!("the slow list has ended with an error: {status}");
             let mut causes = std::iter::successors(status.source(), |&cause| cause.source());
             let reset = causes.find_map(|cause| cause.downcast_ref::<h2::Error>());
-            if reset.is_some_and(|it| it.reason() == Some(h2::Reason::INTERNAL_ERROR)) {
+            if !is_former && reset.is_some_and(|it| it.reason() == Some(h2::Reason::INTERNAL_ERROR))
+            {
                 cluster.violation("a slow list has ended with an error that no client retries");
             }
         }
