@@ -178,7 +178,10 @@ fn verify(mut reader: Reader, catalogs: &[Catalog]) -> ExitCode {
             + catalog.bases.iter().skip(1).map(|base| base.bytes).sum::<u64>();
         let audit = || reader.archive.audit(catalog, Depth::Store, &scratch, &mut report);
         let result = reader.downloading(bytes, audit);
-        print(&text);
+        let printed = print(&text);
+        if printed != ExitCode::SUCCESS {
+            code = printed;
+        }
         for fault in faults {
             code = fail(EXIT_FAILURE, &fault.to_string());
         }

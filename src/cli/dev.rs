@@ -125,7 +125,8 @@ fn start(matches: &ArgMatches) -> Result<(), DevError> {
         stop_at_hangup(stop.clone())?;
         let Some(started) = stop.run_until_cancelled(builder.start()).await else { return Ok(()) };
         let mut cluster = started?;
-        print(&escape_lines(&summary(&cluster, &flags, data_dir.is_some())));
+        // The members serve even if nobody can read this.
+        let _ = print(&escape_lines(&summary(&cluster, &flags, data_dir.is_some())));
         let failure = stop.run_until_cancelled(supervise(&mut cluster)).await;
         let closed = cluster.shutdown().await;
         Ok(failure.map_or(closed, Err)?)

@@ -144,7 +144,8 @@ pub fn keep_only(cluster: &Admin, names: &BTreeSet<String>) -> Result<(), String
             |members| members.iter().all(|other| other.id != member.id),
         )
         .map_err(|message| format!("failed to remove {}: {message}", pod(member)))?;
-        print(&format!("removed {}\n", pod(member)));
+        // A lost message must not leave the other members in the cluster.
+        let _ = print(&format!("removed {}\n", pod(member)));
     }
     let members = members_with_retry(cluster, names)?;
     let left: Vec<&str> = leaving(&members, names)?.into_iter().map(pod).collect();

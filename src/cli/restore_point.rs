@@ -160,7 +160,8 @@ impl Chosen {
             }
             print_stderr(&format!("Warning: {used}.\n"));
         }
-        print(&escape_lines(&chosen.describe()));
+        // The result is the data directory, so a lost message does not stop the restore.
+        let _ = print(&escape_lines(&chosen.describe()));
         let end = chosen.resolved.window.end();
         if given.is_none() && is_running(end) {
             print_stderr(&format!(

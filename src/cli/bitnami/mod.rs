@@ -56,11 +56,13 @@ pub fn run_hook(hook: &str, flags: &[String]) -> ExitCode {
         "preupgrade" => before_upgrade(&variables),
         "prestop" => before_stop(&variables),
         "snapshot" => snapshots::save(&variables),
-        _ => variables.for_clients().map(|all| {
-            for (name, value) in all {
-                print(&format!("export {name}={}\n", shell_quote(value)));
+        _ => match variables.for_clients() {
+            Ok(all) => {
+                let export = |(name, value)| format!("export {name}={}\n", shell_quote(value));
+                return print(&all.into_iter().map(export).collect::<String>());
             }
-        }),
+            Err(error) => Err(error),
+        },
     };
     done.map_or_else(
         |error| {

@@ -98,6 +98,26 @@ async fn commands_work_around_a_damaged_base_and_an_unwritable_temporary_directo
     assert_has(&verified.stdout, &["1 keys, the newest state"]);
 }
 
+/// A script would take the empty output for a whole one.
+#[cfg(target_os = "linux")]
+#[tokio::test]
+async fn a_command_fails_if_it_cannot_write_its_result() {
+    let store = Store::local();
+    let cluster = store.cluster(1, &[]).await;
+    store.wait_uploaded(1, put(&cluster, "key", "").await).await;
+    drop(cluster);
+    let key = format!("--backup-key-file={}", store.path("key").display());
+    for arguments in [&["backup", "verify", &store.url, &key][..], &["bitnami", "env"]] {
+        for (output, code) in [("/dev/null", 0), ("/dev/full", 1)] {
+            let mut command = std::process::Command::new("sh");
+            command.args(["-c", r#"exec "$@" >"$0""#, output]).arg(rusd_testkit::rusd());
+            command.args(arguments).env("ETCD_ROOT_PASSWORD", SECRET);
+            let done = run(command, TEST_TIMEOUT);
+            assert_eq!(done.code, Some(code), "{arguments:?} to {output}: {done:?}");
+        }
+    }
+}
+
 #[tokio::test]
 async fn a_scheduled_verification_reports_a_damaged_segment() {
     let store = Store::local();
