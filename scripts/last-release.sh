@@ -26,6 +26,8 @@ if [ ! -x "$kept/rusd" ]; then
     flock 9
     [ ! -x "$kept/rusd" ] || { echo "$kept/rusd" && exit; }
     git archive "$commit" | tar -x --touch -C "$source"
+    # A newer compiler finds more under a lint that the release denies, and would refuse to build it.
+    sed -i.bak 's/ = "deny"$/ = "warn"/' "$source/Cargo.toml"
     # Optimizing the dependencies would take longer than most tests that use this binary.
     profile=debug options=(--config 'profile.dev.debug=false' --config 'profile.dev.package."*".opt-level=0'
         --config 'profile.dev.package.rusd-storage.opt-level=0')
