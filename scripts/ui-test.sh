@@ -16,8 +16,8 @@ RUSD_BIN=$(realpath "$RUSD_BIN")
 unset "${!ETCD_@}"
 
 missing() { echo "$0: $1 is missing. Install $2" >&2; exit 1; }
-command -v node >/dev/null || missing node "Node.js 18 or newer (Debian's packages nodejs and npm)"
-command -v npm >/dev/null || missing npm "Debian's package npm"
+command -v node >/dev/null || missing node "Node.js 26 or newer (https://nodejs.org)"
+command -v npm >/dev/null || missing npm "it with Node.js"
 command -v setpriv >/dev/null || missing setpriv "Debian's package util-linux"
 if [ -z "${CHROMIUM:-}" ] && ! command -v chromium chromium-browser google-chrome >/dev/null; then
     { [ "$(id -u)" -eq 0 ] && command -v apt-get >/dev/null; } || missing Chromium "Debian's package chromium, or name a browser in CHROMIUM"

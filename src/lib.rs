@@ -31,6 +31,10 @@ pub mod cli;
 mod compat;
 mod member;
 
+// Only the benchmarks use it, but a dev-dependency cannot be optional.
+#[cfg(feature = "micro-benchmarks")]
+use criterion as _;
+
 pub use member::{Client, Cluster, ClusterBuilder, Error, ErrorKind, Member, MemberBuilder};
 #[doc(inline)]
 pub use rusd_api as pb;

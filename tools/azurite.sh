@@ -7,7 +7,7 @@ out="$(cd "$(dirname "${BASH_SOURCE[0]}")" && pwd)/bin"
 if command -v npm >/dev/null; then
     echo "tools: installing azurite"
     mkdir -p "$out/.azurite"
-    npm install --prefix "$out/.azurite" --ignore-scripts --no-audit --no-fund --loglevel=error azurite@3.35.0
+    npm install --prefix "$out/.azurite" --ignore-scripts --no-audit --no-fund --loglevel=error azurite@3.38.0
     ln -sf .azurite/node_modules/.bin/azurite-blob "$out/azurite-blob"
 else
     echo "tools: npm is not in PATH; the test against Azure's emulator will be skipped" >&2

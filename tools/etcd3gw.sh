@@ -5,4 +5,4 @@ set -euo pipefail
 out="$(cd "$(dirname "${BASH_SOURCE[0]}")" && pwd)/bin/.python"
 [ ! -d "$out/etcd3gw" ] || exit 0
 echo "tools: installing etcd3gw"
-python3 -m pip install --quiet --target "$out" etcd3gw==2.4.2 setuptools
+python3 -m pip install --quiet --target "$out" etcd3gw==2.8.0

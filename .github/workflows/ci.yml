@@ -41,13 +41,13 @@ jobs:
 
       - name: Rust
         run: |
-          rustup toolchain install 1.95 --profile minimal --component rustfmt,clippy
-          rustup default 1.95
+          rustup toolchain install 1.100 --profile minimal --component rustfmt,clippy
+          rustup default 1.100
 
       - uses: actions/setup-go@v5
         with:
           # The newest patch release, because Go is the reference for X.509.
-          go-version: "1.26"
+          go-version: "1.27"
           check-latest: true
           # Keeps Go's module and build caches.
           cache-dependency-path: |
@@ -60,14 +60,22 @@ jobs:
         uses: actions/cache/restore@v4
         with:
           path: ${{ env.CACHED }}
-          key: cargo-${{ matrix.name }}-1.95-${{ hashFiles('Cargo.lock', 'scripts/last-release.sh') }}
-          restore-keys: cargo-${{ matrix.name }}-1.95-
+          key: cargo-${{ matrix.name }}-1.100-${{ hashFiles('Cargo.lock', 'scripts/last-release.sh') }}
+          restore-keys: cargo-${{ matrix.name }}-1.100-
 
       - name: Tools cache
         uses: actions/cache@v4
         with:
           path: tools/bin
           key: tools-${{ matrix.name }}-${{ hashFiles('tools/build.sh', 'tools/mdbook.sh', 'tools/minio.sh', 'tools/**/go.mod', 'tools/**/go.sum') }}
+
+      - uses: actions/setup-python@v5
+        with:
+          python-version-file: .python-version
+
+      - uses: actions/setup-node@v4
+        with:
+          node-version-file: tests/ui/package.json
 
       - uses: mamba-org/setup-micromamba@v2
         with:
@@ -118,8 +126,8 @@ jobs:
 
       - name: Rust
         run: |
-          rustup toolchain install 1.95 --profile minimal
-          rustup default 1.95
+          rustup toolchain install 1.100 --profile minimal
+          rustup default 1.100
 
       - name: System calls
         run: cargo test --locked -p rusd-sys

@@ -20,5 +20,5 @@ jobs:
       - uses: actions/checkout@v4
       - uses: EmbarkStudios/cargo-deny-action@v2
         with:
-          rust-version: "1.95"
+          rust-version: "1.100"
           arguments: --locked

@@ -18,8 +18,8 @@ jobs:
 
       - name: Build
         run: |
-          rustup toolchain install 1.95 --profile minimal --target x86_64-unknown-linux-musl
-          rustup default 1.95
+          rustup toolchain install 1.100 --profile minimal --target x86_64-unknown-linux-musl
+          rustup default 1.100
           sudo apt-get update
           sudo apt-get install -y musl-tools
           PGO_PROFILE=none scripts/package-build.sh amd64

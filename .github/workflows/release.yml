@@ -33,8 +33,8 @@ jobs:
 
       - name: Install Rust
         run: |
-          rustup toolchain install 1.95 --profile minimal --component llvm-tools
-          rustup default 1.95
+          rustup toolchain install 1.100 --profile minimal --component llvm-tools
+          rustup default 1.100
 
       # For the load that guides the optimization.
       - uses: actions/setup-go@v5
@@ -76,6 +76,10 @@ jobs:
           go-version-file: tools/go.mod
           cache: false
 
+      - uses: actions/setup-python@v5
+        with:
+          python-version-file: .python-version
+
       - uses: mamba-org/setup-micromamba@v2
         with:
           micromamba-binary-path: ${{ runner.temp }}/bin/micromamba
@@ -88,8 +92,8 @@ jobs:
         env:
           IMAGE: ghcr.io/${{ github.repository }}/etcd
         run: |
-          rustup toolchain install 1.95 --profile minimal
-          rustup default 1.95
+          rustup toolchain install 1.100 --profile minimal
+          rustup default 1.100
           # Artifacts lose the executable bit.
           chmod +x target/package/*/rusd
           sudo apt-get update
@@ -103,7 +107,8 @@ jobs:
       - name: Test
         run: |
           sudo apt-get update
-          sudo apt-get install -y crun debootstrap lintian python3-yaml qemu-user-static skopeo
+          sudo apt-get install -y crun debootstrap lintian qemu-user-static skopeo
+          pip install pyyaml
           tools/build.sh etcd grpcurl kube-apiserver kube-controller-manager kubectl
           # sudo resets PATH, even if asked to preserve it.
           sudo env "PATH=$PATH" CI=true scripts/package-test.sh
@@ -193,8 +198,8 @@ jobs:
 
       - name: Build
         run: |
-          rustup toolchain install 1.95 --profile minimal
-          rustup default 1.95
+          rustup toolchain install 1.100 --profile minimal
+          rustup default 1.100
           scripts/package-build.sh ${{ matrix.arch }}
 
       - name: Test
@@ -239,8 +244,8 @@ jobs:
         env:
           GH_TOKEN: ${{ github.token }}
         run: |
-          rustup toolchain install 1.95 --profile minimal
-          rustup default 1.95
+          rustup toolchain install 1.100 --profile minimal
+          rustup default 1.100
           scripts/package.sh macos-amd64 macos-arm64
           gh release download "$GITHUB_REF_NAME" --pattern SHA256SUMS
           grep -E 'darwin|macos' dist/SHA256SUMS >>SHA256SUMS

@@ -52,9 +52,17 @@ jobs:
       - uses: actions/setup-go@v5
         with:
           # The newest patch release, because Go is the reference for X.509.
-          go-version: "1.26"
+          go-version: "1.27"
           check-latest: true
           cache: false
+
+      - uses: actions/setup-python@v5
+        with:
+          python-version-file: .python-version
+
+      - uses: actions/setup-node@v4
+        with:
+          node-version-file: tests/ui/package.json
 
       - uses: mamba-org/setup-micromamba@v2
         with:
@@ -66,10 +74,11 @@ jobs:
           SUITE: ${{ matrix.suite }}
         run: |
           echo "$RUNNER_TEMP/bin" >>"$GITHUB_PATH"
-          rustup toolchain install 1.95 --profile minimal --component rustfmt,clippy,llvm-tools
-          rustup default 1.95
+          rustup toolchain install 1.100 --profile minimal --component rustfmt,clippy,llvm-tools
+          rustup default 1.100
           sudo apt-get update
           sudo apt-get install -y xfsprogs btrfs-progs
+          pip install pyyaml
           case $SUITE in
               deny) cargo install --locked cargo-deny ;;
               kubelet)
@@ -81,8 +90,8 @@ jobs:
               packages)
                   rustup target add x86_64-unknown-linux-musl aarch64-unknown-linux-musl
                   sudo apt-get install -y musl-tools debian-archive-keyring mmdebstrap crun debootstrap lintian \
-                      python3-yaml qemu-user-static skopeo umoci
-                  sudo pip install --break-system-packages ziglang cargo-zigbuild
+                      qemu-user-static skopeo umoci
+                  pip install ziglang cargo-zigbuild
                   ;;
           esac
 

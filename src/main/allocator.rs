@@ -1,8 +1,11 @@
 //! The global allocator, jemalloc. Its settings are compiled in, because `cargo install` ignores
 //! this repository's Cargo configuration.
 
+// jemalloc's settings and statistics are a C interface without types.
+#![allow(unsafe_code)]
+
 use rusd_sys::heap::{self, AllocatorControl, AllocatorStats};
-use tikv_jemalloc_ctl::{Access, AsName, Name};
+use tikv_jemalloc_ctl::{Access, Name};
 
 #[global_allocator]
 static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
@@ -20,7 +23,6 @@ const SETTINGS: &[u8] = if cfg!(target_os = "macos") {
 /// jemalloc reads a C string under this symbol at the first allocation, before `main`.
 // SAFETY: jemalloc's own definition is weak, and there is no other. A reference to an array is the
 // pointer that C expects.
-#[allow(unsafe_code)]
 #[unsafe(export_name = "_rjem_malloc_conf")]
 static CONFIGURATION: &[u8; SETTINGS.len()] =
     SETTINGS.first_chunk().expect("the length is its own");
@@ -39,18 +41,15 @@ impl AllocatorControl for JemallocControl {
     fn stats(&self) -> Option<AllocatorStats> {
         // This refreshes the cached statistics.
         tikv_jemalloc_ctl::epoch::advance().ok()?;
-        let sum = |what: &str| {
-            Some(
-                read::<u64>(&format!("{ALL_ARENAS}.small.{what}"))?
-                    + read::<u64>(&format!("{ALL_ARENAS}.large.{what}"))?,
-            )
-        };
+        let sum = |what: &str| Some(count("small", what)? + count("large", what)?);
+        // SAFETY: all names below are numbers of the type `size_t`.
+        let bytes = |what: &str| unsafe { read::<usize>(&format!("stats.{what}")) };
         Some(AllocatorStats {
-            allocated: read::<u64>("stats.allocated")?,
-            active: read::<u64>("stats.active")?,
-            resident: read::<u64>("stats.resident")?,
-            reserved: read::<u64>("stats.mapped")? + read::<u64>("stats.retained")?,
-            metadata: read::<u64>("stats.metadata")?,
+            allocated: bytes("allocated")? as u64,
+            active: bytes("active")? as u64,
+            resident: bytes("resident")? as u64,
+            reserved: (bytes("mapped")? + bytes("retained")?) as u64,
+            metadata: bytes("metadata")? as u64,
             allocated_total: allocated_total()?,
             allocations: sum("nmalloc")?,
             deallocations: sum("ndalloc")?,
@@ -58,34 +57,48 @@ impl AllocatorControl for JemallocControl {
     }
 
     fn create_arena(&self) -> Option<u32> {
-        read("arenas.create")
+        // SAFETY: it returns an `unsigned`.
+        unsafe { read("arenas.create") }
     }
 
     fn enter_arena(&self, index: u32) {
-        let _ = "thread.arena\0".name().write(index);
+        // SAFETY: it takes an `unsigned`, and jemalloc refuses an unknown index.
+        let _ = unsafe { Name::from_c_str(c"thread.arena") }.and_then(|name| name.write(index));
     }
+}
+
+/// Counts the calls `nmalloc` or `ndalloc` for some size classes, such as `small`, in all arenas.
+fn count(classes: &str, calls: &str) -> Option<u64> {
+    // SAFETY: these counters have the type `uint64_t`.
+    unsafe { read(&format!("{ALL_ARENAS}.{classes}.{calls}")) }
 }
 
 /// Sums jemalloc's allocation counts over all size classes.
 fn allocated_total() -> Option<u64> {
     let of_size = |sizes: &str, at: u32| {
-        let count = read::<u64>(&format!("{ALL_ARENAS}.{sizes}s.{at}.nmalloc"))?;
-        Some(read::<u64>(&format!("arenas.{sizes}.{at}.size"))?.saturating_mul(count))
+        // SAFETY: a size has the type `size_t`.
+        let size: usize = unsafe { read(&format!("arenas.{sizes}.{at}.size")) }?;
+        Some(count(&format!("{sizes}s.{at}"), "nmalloc")?.saturating_mul(size as u64))
     };
     let of_all = |sizes: &str| {
-        (0..read::<u32>(&format!("arenas.n{sizes}s"))?)
-            .map(|at| of_size(sizes, at))
-            .sum::<Option<u64>>()
+        // SAFETY: the number of size classes is an `unsigned`.
+        let classes: u32 = unsafe { read(&format!("arenas.n{sizes}s")) }?;
+        (0..classes).map(|at| of_size(sizes, at)).sum::<Option<u64>>()
     };
     Some(of_all("bin")? + of_all("lextent")?)
 }
 
-/// Reads one number, which must have the size of `T`.
-fn read<T>(name: &str) -> Option<T>
+/// Reads one number.
+///
+/// # Safety
+/// jemalloc's value of that name must be a number of the type `T`.
+unsafe fn read<T>(name: &str) -> Option<T>
 where
-    Name: Access<T>,
+    for<'a> Name<'a, T>: Access<T>,
 {
-    format!("{name}\0").name().read().ok()
+    let name = format!("{name}\0");
+    // SAFETY: the caller has checked the type.
+    unsafe { Name::new(name.as_bytes()) }.ok()?.read().ok()
 }
 
 #[cfg(test)]
@@ -95,7 +108,7 @@ mod tests {
 
     #[test]
     fn settings_are_in_force() {
-        assert_eq!(read::<isize>("opt.dirty_decay_ms"), Some(1000));
+        assert_eq!(unsafe { read::<isize>("opt.dirty_decay_ms") }, Some(1000));
     }
 
     #[test]
@@ -118,11 +131,11 @@ mod tests {
         let arena_of_new_thread = |arenas: &Arenas| {
             let enter = || {
                 arenas.enter();
-                read::<u32>("thread.arena").expect("each thread has one")
+                unsafe { read::<u32>("thread.arena") }.expect("each thread has one")
             };
             std::thread::scope(|scope| scope.spawn(enter).join().expect("no panic"))
         };
-        let first = read::<u32>("arenas.narenas").expect("a count");
+        let first = unsafe { read::<u32>("arenas.narenas") }.expect("a count");
         assert!(arena_of_new_thread(&Arenas::for_threads(4)) < first, "few threads share");
         let arenas = Arenas::for_threads(6);
         let used: Vec<u32> = (0..12).map(|_| arena_of_new_thread(&arenas)).collect();

@@ -241,6 +241,7 @@ global_asm!(
 
 #[cfg(test)]
 mod tests {
+    use std::ffi::c_void;
     use std::hint::black_box;
 
     /// Covers every size class, and several iterations of each loop.
@@ -249,13 +250,13 @@ mod tests {
     const ALIGNMENTS: usize = 16;
 
     unsafe extern "C" {
-        fn memcpy(target: *mut u8, source: *const u8, length: usize) -> *mut u8;
-        fn memmove(target: *mut u8, source: *const u8, length: usize) -> *mut u8;
-        fn memcmp(left: *const u8, right: *const u8, length: usize) -> i32;
-        fn bcmp(left: *const u8, right: *const u8, length: usize) -> i32;
+        fn memcpy(target: *mut c_void, source: *const c_void, length: usize) -> *mut c_void;
+        fn memmove(target: *mut c_void, source: *const c_void, length: usize) -> *mut c_void;
+        fn memcmp(left: *const c_void, right: *const c_void, length: usize) -> i32;
+        fn bcmp(left: *const c_void, right: *const c_void, length: usize) -> i32;
     }
-    type Copy = unsafe extern "C" fn(*mut u8, *const u8, usize) -> *mut u8;
-    type Compare = unsafe extern "C" fn(*const u8, *const u8, usize) -> i32;
+    type Copy = unsafe extern "C" fn(*mut c_void, *const c_void, usize) -> *mut c_void;
+    type Compare = unsafe extern "C" fn(*const c_void, *const c_void, usize) -> i32;
 
     /// The expected content. The checks use no slice operations: those call the code under test.
     fn pattern(index: usize) -> u8 {
@@ -281,7 +282,8 @@ mod tests {
                 let base = buffer.as_mut_ptr();
                 // SAFETY: both ranges are inside the buffer.
                 unsafe {
-                    assert_eq!(copy(base.add(target), base.add(source), length), base.add(target))
+                    let (to, from) = (base.add(target).cast(), base.add(source).cast());
+                    assert_eq!(copy(to, from, length), to);
                 };
                 let mut index = target - 2 * ALIGNMENTS;
                 while index < target + length + 2 * ALIGNMENTS {
@@ -315,7 +317,10 @@ mod tests {
             let (mut left, mut right) = (framed(shift, 0), framed(1, 255));
             // SAFETY: both ranges are inside their buffers.
             let order = |left: &[u8], right: &[u8]| {
-                unsafe { compare(left[shift..].as_ptr(), right[1..].as_ptr(), length) }.signum()
+                unsafe {
+                    compare(left[shift..].as_ptr().cast(), right[1..].as_ptr().cast(), length)
+                }
+                .signum()
             };
             assert_eq!(order(&left, &right), 0, "{length} bytes");
             // Backwards, with alternating signs: the first difference must win, compared unsigned.

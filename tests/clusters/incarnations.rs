@@ -187,8 +187,8 @@ async fn removed_members_that_return_from_a_backup_stop_at_first_contact() {
         }
     }
     cluster.start(0);
-    for member in 1..3 {
-        assert_eq!(cluster.members[member].process().wait().await.code(), Some(0));
+    for member in &mut cluster.members[1..3] {
+        assert_eq!(member.process().wait().await.code(), Some(0));
     }
     must_have(&cluster, &[0], &["kept"]).await;
 }

@@ -52,8 +52,8 @@ async fn the_largest_request_is_taken_everywhere() {
     }
     cluster.start_all();
     cluster.wait_all().await;
-    for member in 0..3 {
-        let client = Client::over(channel(&cluster.members[member].client_url(), TEST_TIMEOUT));
+    for (member, host) in cluster.members.iter().enumerate() {
+        let client = Client::over(channel(&host.client_url(), TEST_TIMEOUT));
         let value = eventually("a read", || async { client.get("part/7").await.ok() })
             .await
             .expect("it is there");

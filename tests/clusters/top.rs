@@ -134,8 +134,8 @@ async fn writes_and_their_client_are_seen() {
     let cluster = Cluster::running(1, &["--warning-unary-request-duration=1us"]).await;
     let client = Client::long_timeout(&cluster.members[0].client_url());
     let writes = tokio::spawn(async move {
-        for number in 0.. {
-            client.put(format!("/busy/{}", number % 10), "x").await.expect("a put");
+        for number in (0..10).cycle() {
+            client.put(format!("/busy/{number}"), "x").await.expect("a put");
         }
     });
     let seen = eventually("writes", || async {

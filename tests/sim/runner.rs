@@ -157,6 +157,18 @@ fn run_seed(seed: u64, replays: bool, prints_timeline: bool) -> (Trace, Applied,
     )
 }
 
+/// Finds the library that cargo has built for this test. Cargo names only binaries to a test, and
+/// keeps each build in `build/PACKAGE/HASH/out`. So this takes the newest build.
+fn preload(test: &Path) -> PathBuf {
+    let builds = test.ancestors().nth(4).expect("cargo's directories").join("rusd-sim-preload");
+    let libraries = std::fs::read_dir(&builds).into_iter().flatten().filter_map(|build| {
+        let library = build.ok()?.path().join("out/librusd_sim_preload.so");
+        Some((library.metadata().ok()?.modified().ok()?, library))
+    });
+    let newest = libraries.max().map(|(_, library)| library);
+    newest.unwrap_or_else(|| panic!("cargo has not built the library in {}", builds.display()))
+}
+
 /// Returns the trace, the commands, and the clients' history if the scenario has left one.
 fn simulate(
     seed: u64,
@@ -168,8 +180,7 @@ fn simulate(
     let directory = directory.tempdir_in("/dev/shm").or_else(|_| directory.tempdir());
     let directory = directory.expect("a temporary directory");
     let this = std::env::current_exe().expect("this program has a path");
-    let preload = this.with_file_name("librusd_sim_preload.so");
-    assert!(preload.exists(), "cargo has not built {}", preload.display());
+    let preload = preload(&this);
     let former = former();
     let has_former = if former.is_some() { "former" } else { "" };
     let arguments =

@@ -19,7 +19,7 @@ const [alfa, bravo, charlie] = members;
  */
 async function heading(page, name) {
 	const wanted = page.getByRole("heading", { name });
-	for (const end = Date.now() + 15_000; Date.now() < end && !(await wanted.isVisible()); ) {
+	for (const end = Date.now() + 15_000; Date.now() < end && !(await wanted.isVisible());) {
 		const response = page.waitForResponse("**/v3/rusd/overview");
 		await page.evaluate(() => document.dispatchEvent(new Event("visibilitychange")));
 		await (await response).finished();

@@ -106,7 +106,7 @@ fn check(current: Version, target: Version) -> Result<(), String> {
     // Each step is identified by the higher of its two versions.
     let unknown = match current < target {
         true => (current.1 + 1..=target.1).find(|minor| (target.0, *minor) > LAST),
-        false => Some(current.1).filter(|_| current > LAST),
+        false => (current > LAST).then_some(current.1),
     };
     unknown
         .map_or(Ok(()), |minor| Err(format!("version \"{}.{minor}.0\" is not supported", target.0)))

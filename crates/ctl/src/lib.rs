@@ -95,7 +95,6 @@ pub fn args(
 ///
 /// `snapshot status` and `snapshot restore` run as in etcdctl 3.5. Later versions print their help
 /// and exit with 0, which scripts take for success.
-#[must_use]
 pub fn main<F: utl::DataFiles>(
     arguments: impl Iterator<Item = OsString>,
     environment: impl Iterator<Item = (OsString, OsString)>,

@@ -166,7 +166,7 @@ impl Logging {
         let excluded = if self.json {
             Some(HUMAN_LOG_TARGET)
         } else {
-            Some(STRUCTURED_LOG_TARGET).filter(|_| !debug)
+            (!debug).then_some(STRUCTURED_LOG_TARGET)
         };
         let excluded = excluded.map(|target| (target, LevelFilter::OFF));
         let noise = noisy.chain(repetitive).chain(parting).chain(excluded);

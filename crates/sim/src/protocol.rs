@@ -276,7 +276,7 @@ macro_rules! messages {
             fn write_to(&self, channel: &mut dyn Write) -> io::Result<()> {
                 let mut frame = Vec::with_capacity(FRAME_BYTES);
                 frame.extend([0; 4]);
-                let mut frame = postcard::to_extend(self, frame).map_err(invalid)?;
+                postcard::to_extend(self, &mut frame).map_err(invalid)?;
                 let length = u32::try_from(frame.len() - 4).map_err(invalid)?;
                 frame[..4].copy_from_slice(&length.to_le_bytes());
                 channel.write_all(&frame)

@@ -358,7 +358,7 @@ impl Scenario {
     }
 
     fn bootstrap(&self, network: &Network<'_>, next: &mut State, at: usize) -> Option<()> {
-        let member = Some(network.member(at)).filter(|_| !network.disk(at).joins)?;
+        let member = (!network.disk(at).joins).then(|| network.member(at))?;
         let initial_peer = |id: &u64| match network.call(at, *id) {
             Some(Verdict::Welcome) => {
                 (*id, InitialPeer::Accepts(network.member(host_of(*id)).me.origin))

@@ -17,7 +17,7 @@ impl Store {
         let batch = |held: usize| (budget.saturating_sub(held) / 2).max(MIN_READ_BATCH_BYTES);
         batch(
             self.reserved_bytes
-                .fetch_update(Ordering::Relaxed, Ordering::Relaxed, |held| Some(held + batch(held)))
+                .try_update(Ordering::Relaxed, Ordering::Relaxed, |held| Some(held + batch(held)))
                 .unwrap_or(0),
         )
     }

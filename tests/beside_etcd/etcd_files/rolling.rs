@@ -64,14 +64,14 @@ async fn etcd_can_return_until_a_quorum_runs_rusd() {
     put(&cluster, 0, "by two rusds").await;
     replace(&mut cluster, 2, rusd()).await;
     cluster.wait_all().await;
-    for member in 0..3 {
-        let client = Client::long_timeout(&cluster.members[member].client_url());
+    for (member, host) in cluster.members.iter_mut().enumerate() {
+        let client = Client::long_timeout(&host.client_url());
         for key in ["before", "rolled back", "by two etcds", "by two rusds"] {
             assert!(client.get(key).await.expect("a read").is_some(), "{key} on {member}");
         }
         // Bitnami's entrypoint waits for this line.
         let met = "established TCP streaming connection with remote peer";
-        cluster.members[member].process().wait_line(met).await;
+        host.process().wait_line(met).await;
     }
     a_lagging_member_cancels_a_compacted_watch(&mut cluster).await;
 }

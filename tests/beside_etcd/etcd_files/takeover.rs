@@ -123,8 +123,8 @@ async fn nothing_acknowledged_is_lost_after_kill_9() {
         }
         // Members agree although their databases had applied different entries.
         let first = read_contents(&client).await;
-        for member in 1..count {
-            let other = Client::long_timeout(&cluster.members[member].client_url());
+        for (member, host) in cluster.members.iter().enumerate().skip(1) {
+            let other = Client::long_timeout(&host.client_url());
             assert_eq!(
                 read_contents(&other).await.hashes.last(),
                 first.hashes.last(),

@@ -412,8 +412,8 @@ async fn updated(old: &PathBuf, knows_downgrades: bool) -> Cluster {
     println!("the longest pause between two writes was {} ms", load.end().await);
 
     let expected = read_contents(&Client::long_timeout(&cluster.members[0].client_url())).await;
-    for member in 1..3 {
-        let client = Client::long_timeout(&cluster.members[member].client_url());
+    for (member, host) in cluster.members.iter().enumerate().skip(1) {
+        let client = Client::long_timeout(&host.client_url());
         eventually("the last write", || async { client.get("w/last").await.ok()? }).await;
         assert_eq!(
             read_contents(&client).await.hashes.last(),

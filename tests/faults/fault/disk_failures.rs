@@ -295,13 +295,13 @@ fn a_disk_that_hangs_holds_up_but_loses_nothing() {
         }
         let trial = Trial::begin(&world, LOAD);
         // The disks of two members out of three hang, so nothing can be durable on a quorum.
-        for member in 0..2 {
-            world.shims[member].stall();
+        for shim in &world.shims[..2] {
+            shim.stall();
         }
         let refused = world.client(2, Duration::from_secs(3)).put("other/hanging", "x").await;
         assert!(refused.is_err(), "acknowledged with one disk of three: {refused:?}");
-        for member in 0..2 {
-            world.shims[member].heal();
+        for shim in &world.shims[..2] {
+            shim.heal();
         }
         for member in 0..3 {
             world.wait_writes(member).await;

@@ -71,12 +71,9 @@ async fn another_members_directory_is_refused() {
     cluster.members[1].data_dir = own;
     cluster.start_all();
     cluster.wait_all().await;
-    for member in 0..3 {
+    for member in &cluster.members {
         assert_eq!(
-            Client::long_timeout(&cluster.members[member].client_url())
-                .get("k")
-                .await
-                .expect("a read"),
+            Client::long_timeout(&member.client_url()).get("k").await.expect("a read"),
             Some(b"v".to_vec())
         );
     }

@@ -18,7 +18,7 @@ fn on_a_share(what: &str) -> Option<Cluster> {
         cluster.root().join("share.so"),
     );
     let made = Command::new("cc")
-        .args(["-shared", "-fPIC", "-w", "-o"])
+        .args(["-std=gnu2x", "-shared", "-fPIC", "-w", "-o"])
         .args([&library, &source])
         .output();
     match made {

@@ -147,8 +147,8 @@ fn error_lines(log: &str) -> Vec<&str> {
 #[tokio::test]
 async fn normal_operation_logs_no_error() {
     let mut cluster = Cluster::running(3, &[]).await;
-    for member in 0..3 {
-        let client = Client::long_timeout(&cluster.members[member].client_url());
+    for (member, host) in cluster.members.iter().enumerate() {
+        let client = Client::long_timeout(&host.client_url());
         let mut stream = open_watch(&client).await;
         for number in 0..20 {
             client.put(format!("k{member}-{number}"), "v").await.expect("a put");

@@ -215,7 +215,7 @@ impl Copy<'_> {
             self.command(&["--promote", "--yes"]).await
         } else if has_tenant {
             let tenant = async {
-                for number in 0.. {
+                for number in 0..u32::MAX {
                     let _ = write_as_tenant(self.source[0], number).await;
                     sleep(RETRY_DELAY * 3).await;
                 }

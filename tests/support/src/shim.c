@@ -28,15 +28,15 @@ static char directory[4096];
 static size_t directory_length;
 
 #define REAL(name) \
-    static __typeof__(&name) real; \
-    if (!real) real = (__typeof__(&name))dlsym(RTLD_NEXT, #name)
+    static typeof(&name) real; \
+    if (!real) real = (typeof(&name))dlsym(RTLD_NEXT, #name)
 
-__attribute__((constructor)) static void begin(void) {
+[[gnu::constructor]] static void begin(void) {
     const char *path = getenv("RUSD_FAULTS"), *of = getenv("RUSD_FAULTS_DIR");
     if (!path || !of) return;
     int fd = open(path, O_RDWR | O_CLOEXEC);
     if (fd < 0) abort();
-    void *mapped = mmap(NULL, sizeof none, PROT_READ | PROT_WRITE, MAP_SHARED, fd, 0);
+    void *mapped = mmap(nullptr, sizeof none, PROT_READ | PROT_WRITE, MAP_SHARED, fd, 0);
     close(fd);
     if (mapped == MAP_FAILED) abort();
     words = mapped;
@@ -45,17 +45,17 @@ __attribute__((constructor)) static void begin(void) {
 }
 
 /* Whether the file is in the affected directory. */
-static int ours(int fd) {
-    if (words == none) return 0;
+static bool ours(int fd) {
+    if (words == none) return false;
     char link[64], path[4096];
     snprintf(link, sizeof link, "/proc/self/fd/%d", fd);
     ssize_t length = readlink(link, path, sizeof path - 1);
-    if (length < 0) return 0;
+    if (length < 0) return false;
     path[length] = 0;
     return strncmp(path, directory, directory_length) == 0;
 }
 
-static int ours_path(const char *path) {
+static bool ours_path(const char *path) {
     return words != none && strncmp(path, directory, directory_length) == 0;
 }
 

@@ -60,8 +60,9 @@ fn library() -> Result<&'static Path, String> {
         let test = std::env::current_exe().map_err(|error| error.to_string())?;
         let library = test.with_file_name("shim.so");
         let fresh = library.with_extension(std::process::id().to_string());
+        // This is C23, under the name that the GCC of GitHub's runners knows too.
         let output = Command::new("cc")
-            .args(["-shared", "-fPIC", "-O1", "-o"])
+            .args(["-std=gnu2x", "-shared", "-fPIC", "-O1", "-o"])
             .args([&fresh, &source])
             .arg("-ldl")
             .output();

@@ -132,7 +132,7 @@ impl Witness {
         mut next_client: impl FnMut() -> Client,
         interval: Duration,
     ) {
-        for number in 0_usize.. {
+        for number in 0..usize::MAX {
             let client = next_client();
             let old = number.checked_sub(5).filter(|old| old % 3 != 0);
             self.entities.lock().expect("no panic").push([Applied::Never; 2]);

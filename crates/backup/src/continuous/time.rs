@@ -61,7 +61,8 @@ pub fn describe_time(time_ms: i64) -> String {
     let utc = format_time(time_ms);
     match (Timestamp::from_millisecond(time_ms), local_zone()) {
         (Ok(time), Some(zone)) if zone.to_offset(time) != Offset::UTC => {
-            format!("{utc} ({} in local time)", time.to_zoned(zone).strftime("%a %F %T %:z"))
+            let local = time.to_zoned_datetime(zone).strftime("%a %F %T %:z");
+            format!("{utc} ({local} in local time)")
         }
         _ => utc,
     }

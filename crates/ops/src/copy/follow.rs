@@ -129,7 +129,7 @@ impl<'a> Follower<'a> {
             check_frozen(&event, self.frozen_at)?;
             let is_put = event.r#type() == EventType::Put;
             let kv = event.kv.unwrap_or_default();
-            changes.insert(kv.key.clone(), Some(kv).filter(|_| is_put));
+            changes.insert(kv.key.clone(), is_put.then_some(kv));
         }
         // This may write the record, so it comes before the record describes the changes.
         let needed = changes.values().flatten().map(|kv| kv.lease).collect();

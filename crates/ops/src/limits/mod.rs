@@ -173,7 +173,7 @@ fn apply_login(call: &mut Invocation) -> Outcome {
 
 async fn run_set(mut call: Invocation) -> Outcome {
     let subject = Subject::of(&mut call)?;
-    let given = |name: &str| Some(call.flags.text(name)).filter(|_| call.flags.is_set(name));
+    let given = |name: &str| call.flags.is_set(name).then(|| call.flags.text(name));
     let (size, writes) = (given("size"), given("writes"));
     let in_flight = call.flags.is_set("in-flight").then(|| call.flags.uint("in-flight"));
     let limits = match (subject, in_flight) {

@@ -265,8 +265,8 @@ impl DiffPrinter<'_> {
             mod_revision: *mod_revision,
             create_revision: *create_revision,
             version: *version,
-            lease: Some(*lease).filter(|_| !self.keys_only),
-            bytes: Some(value.len()).filter(|_| !self.keys_only),
+            lease: (!self.keys_only).then_some(*lease),
+            bytes: (!self.keys_only).then_some(value.len()),
             value: if is_hidden { &[] } else { value },
             is_hidden,
         }

@@ -404,7 +404,7 @@ mod tests {
         for method in METHODS.iter().map(|method| method.name) {
             let (keys, others) = (keys(method), keys(method));
             let is_secret = method.starts_with("HS");
-            let public = Some(keys.public.as_path()).filter(|_| !is_secret);
+            let public = (!is_secret).then_some(keys.public.as_path());
             let ttl = Duration::from_secs(60);
             let signs = Jwt::new(method, Some(&keys.private), public, ttl).expect(method);
             let token = signs.sign("alice", 7).expect("has a private key");

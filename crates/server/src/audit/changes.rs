@@ -15,7 +15,7 @@ pub fn log_change(proposal: &Proposal) {
     }
     if let Some((message, subject)) = describe(command) {
         // A member's own proposals have no auth revision.
-        let actor = Some(shortened(&proposal.user)).filter(|_| proposal.auth_revision != 0);
+        let actor = (proposal.auth_revision != 0).then(|| shortened(&proposal.user));
         let subject = Some(subject).filter(|subject| !subject.is_empty());
         tracing::info!(target: CHANGE_LOG_TARGET, actor, subject, "{message}");
     }

@@ -55,7 +55,7 @@ pub async fn watch(server: &Server) {
             quota::raise(server).await;
         }
         let is_calm = state == DiskState::HasRoom && !server.engine.is_tight() && !is_collecting;
-        next_check(server, Some(last_index).filter(|_| is_calm)).await;
+        next_check(server, is_calm.then_some(last_index)).await;
     }
 }
 

@@ -231,7 +231,7 @@ impl Repairs {
             Task::KeepCopy if member.damage != Damage::None => Event::Failed,
             Task::KeepCopy => {
                 world.members[at].kept =
-                    Some(member.value).filter(|_| self.flaw != Some(Flaw::MajorityReplaces));
+                    (self.flaw != Some(Flaw::MajorityReplaces)).then_some(member.value);
                 Event::Done
             }
             Task::Survey => Event::Surveyed(self.peers(world, at)),

@@ -64,8 +64,8 @@ impl<'a> CgroupMount<'a> {
         let is_v2 = name == "cgroup2";
         let has_memory_controller =
             is_v2 || kind.nth(2)?.split(',').any(|controller| controller == "memory");
-        Some(Self { root_group: place.next()?, point: place.next()?, is_v2, files })
-            .filter(|_| has_memory_controller)
+        let mount = Self { root_group: place.next()?, point: place.next()?, is_v2, files };
+        has_memory_controller.then_some(mount)
     }
 
     /// Returns the process's cgroup if this line of `/proc/self/cgroup` (ID, controllers, path) is

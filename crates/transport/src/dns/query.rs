@@ -273,7 +273,7 @@ mod tests {
         let at = dns(|query, _| {
             let mut response = response(query, [0x81, 0x80], false);
             response[7] = 2;
-            for name in [b'a', b'b'] {
+            for name in *b"ab" {
                 response.extend([0xc0, 12, 0, 12, 0, 1, 0, 0, 0, 9, 0, 3, 1, name, 0]);
             }
             response

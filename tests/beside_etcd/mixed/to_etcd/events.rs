@@ -83,7 +83,7 @@ impl Events {
 async fn write(mut client: Client, member: usize, lease: i64, acknowledged: Acknowledged) {
     let mut ticks = interval(WRITE_INTERVAL);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    for number in 0u64.. {
+    for number in 0..u64::MAX {
         ticks.tick().await;
         let name = format!("/registry/events/default/m{member}.{number}");
         let key = bytes::Bytes::from(name.clone());

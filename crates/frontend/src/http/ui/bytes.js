@@ -68,7 +68,7 @@ function* parts(bytes) {
 		yield whole;
 		return;
 	}
-	for (let at = 0; at < bytes.length; ) {
+	for (let at = 0; at < bytes.length;) {
 		const first = bytes[at];
 		const length = first < 0x80 ? 1 : first < 0xe0 ? 2 : first < 0xf0 ? 3 : 4;
 		const character = toText(bytes.subarray(at, at + length));

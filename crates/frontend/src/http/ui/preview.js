@@ -13,7 +13,7 @@ const lenient = new TextDecoder();
  * @param {KeyRow[]} rows @param {AbortSignal} [signal]
  */
 export async function addPreviews(rows, signal) {
-	for (let at = 0; at < rows.length; ) {
+	for (let at = 0; at < rows.length;) {
 		const { previews } = await query("previews", { keys: rows.slice(at).map((row) => toBase64(row.key)) }, signal);
 		for (const preview of previews) {
 			rows[at].preview = preview;

@@ -12,7 +12,7 @@ export function squarify(items, weight, box) {
 	const heavy = items.filter((item) => weight(item) > 0);
 	let left = heavy.reduce((sum, item) => sum + weight(item), 0);
 	let rest = box;
-	for (let from = 0; from < heavy.length; ) {
+	for (let from = 0; from < heavy.length;) {
 		const scale = (rest.width * rest.height) / left;
 		const side = Math.min(rest.width, rest.height);
 		let to = from + 1;

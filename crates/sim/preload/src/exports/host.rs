@@ -32,7 +32,9 @@ unsafe extern "C" fn stat(path: *const c_char, stats: *mut libc::stat) -> c_int 
 
 /// Only C code calls it. Rust's files use `open64`.
 #[unsafe(no_mangle)]
-unsafe extern "C" fn open(path: *const c_char, flags: c_int, mode: c_uint) -> c_int {
+unsafe extern "C" fn open(path: *const c_char, flags: c_int, mut rest: ...) -> c_int {
+    let has_mode = flags & libc::O_CREAT != 0 || flags & libc::O_TMPFILE == libc::O_TMPFILE;
+    let mode: c_uint = if has_mode { unsafe { rest.next_arg() } } else { 0 };
     to_int(unsafe { real!(libc::SYS_openat, libc::AT_FDCWD, redirect(path), flags, mode) })
 }
 

@@ -9,7 +9,7 @@ use crate::scheduler::Wait;
 use crate::{SysResult, kernel, threads};
 use libc::iovec;
 use rusd_sim::protocol::{NEVER, RESOLV_CONF};
-use std::ffi::{CStr, CString, c_char, c_int, c_uint};
+use std::ffi::{CStr, CString, c_char, c_int, c_uint, c_void};
 use std::slice;
 
 fn is_simulated_socket(fd: c_int) -> bool {
@@ -67,23 +67,23 @@ unsafe extern "C" fn fcntl(fd: c_int, command: c_int, argument: usize) -> c_int 
 }
 
 #[unsafe(no_mangle)]
-unsafe extern "C" fn read(fd: c_int, buffer: *mut u8, bytes: usize) -> isize {
+unsafe extern "C" fn read(fd: c_int, buffer: *mut c_void, bytes: usize) -> isize {
     if !is_simulated_socket(fd) {
         return to_c(unsafe { real!(libc::SYS_read, fd, buffer, bytes) });
     }
-    let buffer = unsafe { slice::from_raw_parts_mut(buffer, bytes) };
+    let buffer = unsafe { slice::from_raw_parts_mut(buffer.cast(), bytes) };
     to_c(kernel::with(|kernel| kernel.on_sockets(|sockets| sockets.read(fd, buffer))))
 }
 
 #[unsafe(no_mangle)]
-unsafe extern "C" fn recv(fd: c_int, buffer: *mut u8, bytes: usize, flags: c_int) -> isize {
+unsafe extern "C" fn recv(fd: c_int, buffer: *mut c_void, bytes: usize, flags: c_int) -> isize {
     assert_eq!(flags, 0, "the flags of recv aren't simulated");
     unsafe { read(fd, buffer, bytes) }
 }
 
 #[unsafe(no_mangle)]
-unsafe extern "C" fn write(fd: c_int, buffer: *const u8, bytes: usize) -> isize {
-    to_c(write_to(fd, unsafe { slice::from_raw_parts(buffer, bytes) }, None))
+unsafe extern "C" fn write(fd: c_int, buffer: *const c_void, bytes: usize) -> isize {
+    to_c(write_to(fd, unsafe { slice::from_raw_parts(buffer.cast(), bytes) }, None))
 }
 
 #[unsafe(no_mangle)]
@@ -100,7 +100,7 @@ unsafe extern "C" fn pread64(fd: c_int, buffer: *mut u8, bytes: usize, offset: i
 }
 
 #[unsafe(no_mangle)]
-unsafe extern "C" fn send(fd: c_int, buffer: *const u8, bytes: usize, _: c_int) -> isize {
+unsafe extern "C" fn send(fd: c_int, buffer: *const c_void, bytes: usize, _: c_int) -> isize {
     unsafe { write(fd, buffer, bytes) }
 }
 

@@ -3,10 +3,7 @@
 //! It uses the `.eh_frame` sections of the binary and its libraries, so no frame pointers or debug
 //! information are needed. It reads only the copy: a bad unwind table truncates the call stack.
 
-use framehop::{
-    CacheNative, ExplicitModuleSectionInfo, MayAllocateDuringUnwind, Module, UnwindRegsNative,
-    Unwinder, UnwinderNative,
-};
+use framehop::{CacheNative, ExplicitModuleSectionInfo, Module, UnwindRegsNative, UnwinderNative};
 use object::{Object, ObjectSection, ObjectSegment, ReadCache};
 
 const MAX_FRAMES: usize = 128;
@@ -47,8 +44,8 @@ impl Registers {
 
 /// The unwind tables of the process.
 pub struct StackUnwinder {
-    unwinder: UnwinderNative<Vec<u8>, MayAllocateDuringUnwind>,
-    cache: CacheNative<MayAllocateDuringUnwind>,
+    unwinder: UnwinderNative<Vec<u8>>,
+    cache: CacheNative,
 }
 
 impl StackUnwinder {

@@ -73,7 +73,7 @@ impl Scheme {
             (_, Some([4, 3, kind @ 2..=4])) => {
                 Some(Self::Ecdsa([Hash::Sha256, Hash::Sha384, Hash::Sha512][usize::from(kind - 2)]))
             }
-            _ => Some(Self::Ed25519).filter(|_| id == ED25519 && fields.is_empty()),
+            _ => (id == ED25519 && fields.is_empty()).then_some(Self::Ed25519),
         })
     }
 }
