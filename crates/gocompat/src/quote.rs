@@ -1,5 +1,7 @@
 //! Go's `%q` verb: quoting and unquoting strings.
 
+use icu_properties::CodePointMapData;
+use icu_properties::props::{GeneralCategory, GeneralCategoryGroup};
 use std::fmt::Write as _;
 
 /// Formats with `%q`: double quotes, with unprintable characters and invalid UTF-8 escaped.
@@ -45,13 +47,14 @@ pub(crate) fn escape(quoted: &mut String, char: char, mark: char) {
     quoted.push_str(simple);
 }
 
-/// Rust and Go agree on what is printable, except that Rust escapes a leading combining mark.
+/// As in Go, everything is printable but the categories "other" and "separator", apart from the
+/// space. Rust's own rule changes between releases, and escapes the vowel marks of many scripts.
 pub(crate) fn is_printable(char: char) -> bool {
     if char.is_ascii() {
         return !char.is_ascii_control();
     }
-    let text = format!("a{char}");
-    text.escape_debug().eq(text.chars())
+    let category = CodePointMapData::<GeneralCategory>::new().get(char);
+    !GeneralCategoryGroup::Other.union(GeneralCategoryGroup::Separator).contains(category)
 }
 
 /// Parses a quoted string after whitespace, as `Sscanf` does with `%q`. Returns it and the rest.
