@@ -4,7 +4,7 @@
 # Versions are pinned by tools/go.mod and the go.mod files in its subdirectories.
 # The load generator has its own module because it needs older dependencies, and promtool because
 # it has hundreds; so do the older releases of etcd (former-etcd is 3.6, oldest-etcd 3.5)
-# and etcd's test suites. A binary is rebuilt only if its go.mod or go.sum changed, or those of our
+# and etcd's test suites. A binary is rebuilt only if this file, its go.mod or go.sum changed, or those of our
 # sources that go into it. Arguments select what to build: tools/build.sh etcdctl. Our own `bench`,
 # `envelope` and `k8swalk`, the older releases, promtool, the test suites of etcd and Kubernetes
 # (NAME-tests) and the Kubernetes binaries (kube-apiserver kube-controller-manager kubectl), which
@@ -85,7 +85,7 @@ for name in "${names[@]}"; do
         github.com/prometheus/*) tags=remove_all_sd ;;
         rusd/*) mapfile -t -O 2 files < <(find "$dir" -name '*.go' | LC_ALL=C sort) ;;
     esac
-    sum="$(cat "${files[@]}" | sha256sum)"
+    sum="$(cat "$here/build.sh" "${files[@]}" | sha256sum)"
     if [ -x "$out/$name" ] && [ "$(cat "$stamp" 2>/dev/null)" = "$sum" ]; then continue; fi
     echo "tools: building $name"
     (
@@ -97,6 +97,8 @@ for name in "${names[@]}"; do
             robustness_sources "$merged"
             sources=("$merged"/*.go)
         fi
+        # etcd's releases are built with Go 1.26. The JSON parser of Go 1.27 words its errors differently.
+        export GOEXPERIMENT=nojsonv2
         CGO_ENABLED=0 go "${build[@]}" -trimpath -tags "$tags" -ldflags "$flags" -o "$out/$name" "${sources[@]}"
     )
     echo "$sum" >"$stamp"

@@ -1,6 +1,6 @@
 module rusd/tools
 
-go 1.27.0
+go 1.26.0
 
 tool (
 	github.com/fullstorydev/grpcurl/cmd/grpcurl

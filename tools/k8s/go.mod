@@ -1,6 +1,6 @@
 module rusd/tools/k8s
 
-go 1.27.0
+go 1.26.0
 
 tool (
 	k8s.io/apiserver/pkg/registry/generic/registry

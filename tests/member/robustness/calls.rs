@@ -483,7 +483,9 @@ async fn bad_calls_get_etcds_errors() {
             wrong.push(format!("{}: rusd says {actual:?}, not {expected:?}", call.name));
         }
         if has_etcd && call.as_etcd {
-            let actual = call_status(&etcd.members[0].client_url(), &call).await;
+            let (code, message) = call_status(&etcd.members[0].client_url(), &call).await;
+            // Go's protobuf library chooses between two kinds of space by a hash of the binary.
+            let actual = (code, message.replace("proto:\u{a0}", "proto: "));
             if actual != expected {
                 wrong.push(format!("{}: etcd says {actual:?}, not {expected:?}", call.name));
             }

@@ -1,6 +1,6 @@
 module rusd/tools/pins/etcd-benchmark
 
-go 1.27.0
+go 1.26
 
 tool go.etcd.io/etcd/v3/tools/benchmark
 

@@ -1,6 +1,6 @@
 module rusd/tools/pins/etcd-tests
 
-go 1.27.0
+go 1.26.0
 
 tool (
 	go.etcd.io/etcd/tests/v3/common

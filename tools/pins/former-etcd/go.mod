@@ -1,6 +1,6 @@
 module rusd/tools/pins/former-etcd
 
-go 1.27.0
+go 1.26
 
 tool (
 	go.etcd.io/etcd/etcdutl/v3

@@ -1,6 +1,6 @@
 module rusd/tools/pins/promtool
 
-go 1.27.0
+go 1.26.7
 
 tool github.com/prometheus/prometheus/cmd/promtool
 
