@@ -15,9 +15,10 @@ use crate::grpc::middleware::{Middleware, RequestBody, redirect};
 use crate::small_calls::SmallCalls;
 use axum::Router;
 use axum::body::Body;
+use axum::response::IntoResponse;
 use futures::future::{BoxFuture, Either};
 use futures::{FutureExt, TryFutureExt};
-use http::{Extensions, Request, Response};
+use http::{Extensions, Request, Response, StatusCode, Version, header};
 use hyper::body::Incoming;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::server::conn::auto::Builder;
@@ -181,6 +182,20 @@ pub async fn serve_with_stream_limit(
     serve_annotated(port, router, |_, _| (), streams, options).await;
 }
 
+/// Refuses an HTTP/1 request whose path and headers exceed the limit. hyper checks that only while
+/// they are incomplete, so it accepts up to twice as much, depending on how the bytes arrive.
+pub(crate) fn refuse_long_head<B>(request: &Request<B>) -> Option<Response<Body>> {
+    if request.version() == Version::HTTP_2 {
+        return None;
+    }
+    let path = request.uri().path_and_query().map_or(0, |path| path.as_str().len());
+    let fields = request.headers().iter().map(|(name, value)| name.as_str().len() + value.len());
+    (path + fields.sum::<usize>() > MAX_HEADER_BYTES as usize).then(|| {
+        let close = [(header::CONNECTION, "close")];
+        (StatusCode::REQUEST_HEADER_FIELDS_TOO_LARGE, close).into_response()
+    })
+}
+
 /// Adds to a request what its handler must know about the connection.
 type Annotate = fn(&ConnInfo, &mut Request<Incoming>);
 
@@ -195,8 +210,11 @@ fn serve_annotated(
     let service = move |conn: &ConnInfo| {
         let (router, conn) = (router.clone(), conn.clone());
         hyper::service::service_fn(move |mut request: Request<Incoming>| {
+            if let Some(refusal) = refuse_long_head(&request) {
+                return Either::Right(std::future::ready(Ok(refusal)));
+            }
             annotate(&conn, &mut request);
-            router.clone().oneshot(request.map(Body::new))
+            Either::Left(router.clone().oneshot(request.map(Body::new)))
         })
     };
     Box::pin(serve_with(port, service, || None, Arc::new(|_| None), streams, options))
@@ -446,5 +464,14 @@ mod tests {
         // Nothing was sent, so the only thing to read is EOF.
         assert_eq!(idle.read(&mut [0; 8]).await.unwrap_or(0), 0);
         TcpListener::bind(&address).await.expect("the port is free again");
+    }
+
+    #[test]
+    fn the_limit_of_an_http1_head_is_exact() {
+        for (excess, is_refused) in [(0, false), (1, true)] {
+            let value = "x".repeat(MAX_HEADER_BYTES as usize - "/a".len() - "b".len() + excess);
+            let request = Request::get("/a").header("b", value).body(()).expect("a request");
+            assert_eq!(refuse_long_head(&request).is_some(), is_refused);
+        }
     }
 }
