@@ -203,7 +203,7 @@ mod tests {
         })
         .expect("an address");
         let headers = traceparent.map(|parent| {
-            ("traceparent".parse().expect("a name"), parent.parse().expect("a value"))
+            ("traceparent".parse().expect("a name"), parent.as_bytes().try_into().expect("a value"))
         });
         let span = spans.begin("a call", &headers.into_iter().collect());
         if let Some(span) = &span {

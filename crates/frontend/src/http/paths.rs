@@ -69,7 +69,7 @@ pub fn redirect(request: &Request, subtree: Option<&str>) -> Option<Response> {
     if let Some(query) = request.uri().query() {
         clean = format!("{clean}?{query}");
     }
-    let location = HeaderValue::try_from(&clean).ok()?;
+    let location = HeaderValue::from_bytes(clean.as_bytes()).ok()?;
     let mut response =
         (StatusCode::TEMPORARY_REDIRECT, [(header::LOCATION, location)]).into_response();
     if matches!(*request.method(), Method::GET | Method::HEAD) {
@@ -120,6 +120,13 @@ fn percent_escapes_are_decoded() {
         let read = unescape(&mut request).ok().map(|()| request.uri().to_string());
         assert_eq!(read.as_deref(), expected, "{path}");
     }
+}
+
+#[test]
+fn a_path_that_is_not_ascii_is_redirected_too() {
+    let request = Request::get("/a/../é").body(axum::body::Body::empty()).expect("a request");
+    let response = redirect(&request, None).expect("a redirect");
+    assert_eq!(response.headers()[header::LOCATION].as_bytes(), "/é".as_bytes());
 }
 
 #[test]

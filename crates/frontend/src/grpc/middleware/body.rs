@@ -5,7 +5,7 @@ use super::expiry::Expiry;
 use super::messages::MessageCounter;
 use super::slow_log::CapturedRequest;
 use crate::grpc::response_budget::Reservation;
-use crate::metrics::{InFlightRpc, Method, Metrics};
+use crate::metrics::{CallKind, InFlightRpc, Method, Metrics};
 use bytes::Bytes;
 use http_body::{Body, Frame, SizeHint};
 use hyper::body::Incoming;
@@ -118,9 +118,9 @@ impl<B: Body<Data = Bytes> + Unpin> Body for MeteredRequest<B> {
         if self.deadline.is_some_and(|deadline| Instant::now() >= deadline) {
             return Poll::Pending;
         }
-        let frame = ready!(Pin::new(&mut self.body).poll_frame(cx));
-        if let Some(Ok(frame)) = &frame
-            && let Some(data) = frame.data_ref()
+        let mut frame = ready!(Pin::new(&mut self.body).poll_frame(cx));
+        if let Some(Ok(frame)) = &mut frame
+            && let Some(data) = frame.data_mut()
         {
             let this = &mut *self;
             this.metrics.received_bytes.add(data.len() as u64);
@@ -130,7 +130,11 @@ impl<B: Body<Data = Bytes> + Unpin> Body for MeteredRequest<B> {
             if let Some(captured) = &this.captured {
                 captured.lock().append(data);
             }
-            let begun = this.messages.begun(data);
+            let begun = match this.method.as_ref().map(|method| method.kind) {
+                // etcd ignores further messages in these calls, and tonic would refuse them.
+                Some(CallKind::Unary | CallKind::ServerStream) => this.messages.keep_first(data),
+                _ => this.messages.begun(data),
+            };
             if let Some(method) = this.method.as_ref().filter(|_| begun > 0) {
                 method.received.add(begun);
             }

@@ -10,7 +10,7 @@ use tonic::{Code, Status};
 pub fn unary_error(status: &Status) -> Response {
     let mut response = json_response(http_status(status.code()), text(status, false).into());
     if status.code() == Code::Unauthenticated
-        && let Ok(message) = HeaderValue::from_str(status.message())
+        && let Ok(message) = HeaderValue::from_bytes(status.message().as_bytes())
     {
         response.headers_mut().insert(header::WWW_AUTHENTICATE, message);
     }
