@@ -11,7 +11,7 @@ use super::h2_compat::H2Compat;
 pub use super::pings::PingPolicy;
 use super::pings::{Continuation, PingEnforcer};
 use crate::grpc::middleware::detour::Detours;
-use crate::grpc::middleware::{Middleware, RequestBody, redirect};
+use crate::grpc::middleware::{Middleware, RequestBody, ResponseBody, redirect};
 use crate::small_calls::SmallCalls;
 use axum::Router;
 use axum::body::Body;
@@ -114,6 +114,10 @@ pub fn serve(
         let detours = Detours::new(middleware, closing.clone());
         let small_calls = conn.small_calls.clone();
         hyper::service::service_fn(move |request: Request<Incoming>| {
+            if let Some(refusal) = refuse_long_head(&request) {
+                let refusal = Ok(refusal.map(ResponseBody::Web));
+                return Either::Right(std::future::ready(refusal).boxed());
+            }
             let mut request = request.map(RequestBody::Connection);
             detours.meet(&mut request);
             let (detours, uri) = (detours.clone(), request.uri().clone());
@@ -184,7 +188,7 @@ pub async fn serve_with_stream_limit(
 
 /// Refuses an HTTP/1 request whose path and headers exceed the limit. hyper checks that only while
 /// they are incomplete, so it accepts up to twice as much, depending on how the bytes arrive.
-pub(crate) fn refuse_long_head<B>(request: &Request<B>) -> Option<Response<Body>> {
+fn refuse_long_head<B>(request: &Request<B>) -> Option<Response<Body>> {
     if request.version() == Version::HTTP_2 {
         return None;
     }

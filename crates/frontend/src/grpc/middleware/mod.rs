@@ -194,9 +194,6 @@ impl Middleware {
                 return ResponseFuture::rejected(transport::unsupported_type(request.headers()));
             }
             ContentType::Other => {
-                if let Some(refusal) = crate::http::serve::refuse_long_head(&request) {
-                    return ResponseFuture::Web(Box::pin(std::future::ready(Ok(refusal))));
-                }
                 request.extensions_mut().extend(self.conn_extensions.clone());
                 return ResponseFuture::Web(Box::pin(
                     self.web.clone().call(request.map(axum::body::Body::new)),
