@@ -243,12 +243,16 @@ async fn monitor_era(cluster: &Cluster, era: usize) {
                 Ok((seat, status, hash.map(tonic::Response::into_inner)))
             })
         });
+        let wipes = Vec::from_iter(cluster.seats.iter().map(|state| state.wipes.get()));
         let samples = futures::future::join_all(samples).await;
         if cluster.history.era() != era {
             return;
         }
         for (seat, status, hash) in samples.into_iter().flatten() {
-            cluster.seats[seat].has_served.set(true);
+            // A member may have been wiped while the sample of another one was late.
+            if cluster.seats[seat].wipes.get() == wipes[seat] {
+                cluster.seats[seat].has_served.set(true);
+            }
             let (header, term) = (status.header.unwrap_or_default(), status.raft_term);
             revision = revision.max(header.revision);
             if header.member_id == status.leader && *leaders.entry(term).or_insert(seat) != seat {

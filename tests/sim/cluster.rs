@@ -58,6 +58,8 @@ pub struct Seat {
     pub is_in_transition: Cell<bool>,
     /// It has served a client, so it has joined, and its vote counts.
     pub has_served: Cell<bool>,
+    /// How often its data was wiped or replaced by an old copy.
+    pub wipes: Cell<usize>,
     /// Its state was changed to differ from the others'.
     pub differs: Cell<bool>,
     /// Whether its host has the previous release installed.
@@ -72,6 +74,12 @@ pub struct Seat {
 }
 
 impl Seat {
+    /// Its earlier responses no longer show that it has joined.
+    pub fn note_wipe(&self) {
+        self.has_served.set(false);
+        self.wipes.update(|count| count + 1);
+    }
+
     fn has_just_begun(&self) -> bool {
         self.started_at.get().is_some_and(|at| at.elapsed() < SUPERVISION_INTERVAL)
     }

@@ -101,7 +101,7 @@ pub fn empty(cluster: &Cluster, seat: usize) {
     wipe(seat);
     cluster.memory.stranded.borrow_mut().remove(&seat);
     cluster.admit_clients(seat, true);
-    cluster.seats[seat].has_served.set(false);
+    cluster.seats[seat].note_wipe();
 }
 
 pub async fn add_voter(cluster: &Cluster) {

@@ -32,7 +32,7 @@ pub async fn run(cluster: &Cluster) {
 
 async fn run_for_a_while(cluster: &Cluster, seat: usize) {
     cluster.seats[seat].is_in_transition.set(true);
-    cluster.seats[seat].has_served.set(false);
+    cluster.seats[seat].note_wipe();
     cluster.pause(2).await;
     cluster.restart(seat);
     cluster.pause(8).await;
