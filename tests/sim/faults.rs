@@ -279,7 +279,13 @@ pub async fn move_leader(cluster: &Cluster) -> Result<(), String> {
 /// Ends all faults except wrong clocks, and starts the members that are down.
 pub fn heal(cluster: &Cluster) {
     println!("HEAL");
-    cluster.pairs.end_faults();
+    // The faults may have kept the change of an abandoned command in the log, uncommitted.
+    if let Some((began, abandoned)) =
+        cluster.pairs.end_faults().zip(cluster.memory.abandoned_at.get())
+        && abandoned + crate::requests::REQUEST_TIMEOUT > began
+    {
+        cluster.memory.abandoned_at.set(Some(std::time::Instant::now()));
+    }
     set_store_fault_rate(cluster, 0.0);
     names::publish(cluster);
     cluster.cut_links.take();

@@ -14,6 +14,7 @@ use crate::operations::{self, Operation};
 use crate::world::{FEATURES, Feature};
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
+use std::time::Instant;
 
 /// How the lines of [`Pairs::report`] begin.
 pub const PAIRS_LINE: &str = "pairs: ";
@@ -36,8 +37,9 @@ pub const EXCEPTIONS: &[(&str, &str, &str)] = &[
 #[derive(Default)]
 pub struct Pairs {
     seen: RefCell<BTreeSet<String>>,
-    /// The faults of the present episode.
+    /// The faults of the present episode, and when the first one began.
     faults: RefCell<Vec<Fault>>,
+    faults_began_at: Cell<Option<Instant>>,
     /// The latest operation, and whether faults count as meeting it now.
     operation: Cell<Option<Operation>>,
     is_exposed: Cell<bool>,
@@ -94,12 +96,15 @@ impl Pairs {
 
     pub fn begin_fault(&self, cluster: &Cluster, fault: Fault) {
         self.faults.borrow_mut().push(fault);
+        self.faults_began_at.update(|at| at.or(Some(Instant::now())));
         self.fault_count.update(|count| count + 1);
         self.note(cluster);
     }
 
-    pub fn end_faults(&self) {
+    /// Returns when they began.
+    pub fn end_faults(&self) -> Option<Instant> {
         self.faults.take();
+        self.faults_began_at.take()
     }
 
     pub fn has_faults(&self) -> bool {
