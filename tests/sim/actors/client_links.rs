@@ -9,7 +9,7 @@ use crate::cluster::{Cluster, client_url, host, name};
 use crate::requests::{RETRY_DELAY, until_ok};
 use rusd::pb::etcdserverpb::{LeaseGrantRequest, WatchResponse};
 use rusd_sim::protocol::{Command, Link, REMOTE_HOST, SECOND, address};
-use rusd_testkit::client::{Client, channel_over, dialer};
+use rusd_testkit::client::{Client, channel_without_probes, dialer};
 use rusd_testkit::contender::{SERVICES, Service};
 use rusd_testkit::linearizability::wire::{Range, WatchRequests};
 use std::time::Duration;
@@ -40,7 +40,7 @@ pub async fn run(cluster: &Cluster) {
         let connection = || (state.is_running.get(), state.starts.get(), state.resets.get());
         let before = connection();
         let remote = dialer().from_address(Some(address(REMOTE_HOST).into()));
-        let channel = channel_over(remote, &client_url(seat), DELIVERY_TIMEOUT);
+        let channel = channel_without_probes(remote, &client_url(seat), DELIVERY_TIMEOUT);
         let client = Client::over(channel.clone());
         set_link(cluster, seat, None);
         let round = async {

@@ -141,6 +141,16 @@ pub fn channel(url: &str, timeout: Duration) -> Channel {
 
 /// The same through a dialer.
 pub fn channel_over(dialer: Dialer, url: &str, timeout: Duration) -> Channel {
+    dialed_channel(dialer, url, timeout, true)
+}
+
+/// Like [`channel_over`], but it sends no TCP probes. So it does not notice a connection that the
+/// server has dropped in silence.
+pub fn channel_without_probes(dialer: Dialer, url: &str, timeout: Duration) -> Channel {
+    dialed_channel(dialer, url, timeout, false)
+}
+
+fn dialed_channel(dialer: Dialer, url: &str, timeout: Duration, has_probes: bool) -> Channel {
     let (dialer, urls) = (dialer.for_clients(), [url.to_owned()]);
     let connector = tower::service_fn(move |_| {
         let (dialer, urls) = (dialer.clone(), urls.clone());
@@ -148,7 +158,9 @@ pub fn channel_over(dialer: Dialer, url: &str, timeout: Duration) -> Channel {
             let stream = dialer.dial(&urls).await?;
             // tonic's timeout ends with the headers. Only a probe shows that the server's host has
             // lost its power before the body.
-            stream.fail_when_stalled(crate::TEST_TIMEOUT);
+            if has_probes {
+                stream.fail_when_stalled(crate::TEST_TIMEOUT);
+            }
             std::io::Result::Ok(TokioIo::new(stream))
         }
     });
