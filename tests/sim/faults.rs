@@ -284,7 +284,7 @@ pub fn heal(cluster: &Cluster) {
         cluster.pairs.end_faults().zip(cluster.memory.abandoned_at.get())
         && abandoned + crate::requests::REQUEST_TIMEOUT > began
     {
-        cluster.memory.abandoned_at.set(Some(std::time::Instant::now()));
+        cluster.memory.released_at.set(Some(std::time::Instant::now()));
     }
     set_store_fault_rate(cluster, 0.0);
     names::publish(cluster);

@@ -126,10 +126,10 @@ impl<'a> Task<'a> {
             }
         }
         let (endpoints, interruptions) = (endpoints.to_vec(), cluster.pick(&[0, 0, 1, 3]));
-        let abandoned_at = cluster.memory.abandoned_at.get();
+        let pending_at = cluster.memory.abandoned_at.get().max(cluster.memory.released_at.get());
         let is_calm = !cluster.pairs.has_faults()
             && !cluster.memory.has_damage.get()
-            && abandoned_at.is_none_or(|at| at.elapsed() > crate::requests::REQUEST_TIMEOUT);
+            && pending_at.is_none_or(|at| at.elapsed() > crate::requests::REQUEST_TIMEOUT);
         let faults_at_start = is_calm.then(|| cluster.pairs.fault_count());
         let (seat, consents) = (None, Vec::new());
         Self { cluster, words, endpoints, seat, consents, interruptions, faults_at_start }

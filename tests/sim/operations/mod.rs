@@ -91,9 +91,10 @@ pub struct Memory {
     pub first_fault: Cell<Option<Fault>>,
     /// Whether a member has damaged data. It may replace itself at any moment.
     pub has_damage: Cell<bool>,
-    /// When a command was last interrupted or timed out, or when the faults around that ended. Its
-    /// change may still be on its way.
+    /// When a command was last interrupted or timed out. Its change may still be on its way.
     pub abandoned_at: Cell<Option<std::time::Instant>>,
+    /// When the faults ended that may have held up that change.
+    pub released_at: Cell<Option<std::time::Instant>>,
     /// The members that an earlier incarnation has left behind, with their data.
     stranded: RefCell<BTreeMap<usize, disasters::Stranded>>,
     snapshot: Cell<Option<restores::Snapshot>>,
