@@ -3,6 +3,7 @@ package main
 import (
 	"context"
 	"errors"
+	"io/fs"
 	"os"
 	"path/filepath"
 	"slices"
@@ -280,5 +281,67 @@ func TestOnlyANumberOfNodesThatWasHeldIsReported(t *testing.T) {
 	wrong := errors.New("a wrong event")
 	if _, err := mostNodes(1000, 1, 2, func(int, time.Duration) (report.Sample, error) { return nil, wrong }); err != wrong {
 		t.Errorf("a wrong answer is no overload: %v", err)
+	}
+}
+
+func TestPublishingMeasuresWhatAPlainRunDoes(t *testing.T) {
+	selected := func(o options) (ids []string) {
+		env := &Env{Only: o.selection(), Publish: o.publish}
+		for _, s := range scenarios() {
+			for _, w := range env.selected(s) {
+				ids = append(ids, w.ID)
+			}
+		}
+		return ids
+	}
+	published := selected(options{publish: true})
+	suite, err := loadSuite("missed.json")
+	if err != nil || !slices.Contains(suite.Standard, "tls-fanout") || slices.Contains(suite.Standard, "to-etcd") {
+		t.Fatal(suite.Standard, err)
+	}
+	missing := slices.DeleteFunc(slices.Concat(selected(options{}), report.PublishedWorkloads()), func(id string) bool { return slices.Contains(published, id) })
+	if len(missing) > 0 {
+		t.Errorf("%d workloads are not measured, such as %s", len(missing), missing[0])
+	}
+}
+
+func TestCostsAreMeasuredBeforeAServerIsSaturated(t *testing.T) {
+	for _, s := range scenarios() {
+		saturated := false
+		for _, w := range s.Workloads {
+			if saturated && (strings.HasSuffix(w.ID, "-cost") || w.ID == "put-polite") {
+				t.Errorf("%s inherits the memory of a load at full speed", w.ID)
+				break
+			}
+			saturated = saturated || strings.HasSuffix(w.Title, ": throughput")
+		}
+	}
+}
+
+func TestDocumentsMatchTheResults(t *testing.T) {
+	root, copied := os.DirFS("../.."), t.TempDir()
+	files := []string{"README.md", "docs/benchmarks.json", "docs/benchmarks.md", "docs/benchmarks.svg"}
+	suite, err := loadSuite("missed.json")
+	if err = errors.Join(err, os.Mkdir(filepath.Join(copied, "docs"), 0o755)); err != nil {
+		t.Fatal(err)
+	}
+	stored := map[string]string{}
+	for _, file := range files {
+		text, err := fs.ReadFile(root, file)
+		if errors.Is(err, fs.ErrNotExist) { // there is no chart without figures
+			continue
+		}
+		if err = errors.Join(err, os.WriteFile(filepath.Join(copied, file), text, 0o644)); err != nil {
+			t.Fatal(err)
+		}
+		stored[file] = string(text)
+	}
+	if _, err := report.Render(filepath.Join(copied, "docs"), suite, nil); err != nil {
+		t.Fatal(err)
+	}
+	for _, file := range files {
+		if text, _ := os.ReadFile(filepath.Join(copied, file)); string(text) != stored[file] {
+			t.Errorf("%s is out of date: run tools/bin/bench -render", file)
+		}
 	}
 }

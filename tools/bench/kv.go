@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"maps"
+	"slices"
 	"time"
 
 	clientv3 "go.etcd.io/etcd/client/v3"
@@ -35,7 +36,7 @@ type smallLoad struct {
 // oneMember measures the most common RPCs on a single member.
 func oneMember() Scenario {
 	lone := Workload{ID: "put-polite", Title: "a lone put of 256 B, 1 ms think time", Note: "The servers alternate request by request.", Run: lonePuts}
-	return Scenario{ID: "one-member", Members: 1, Paired: true, Setup: warmUp, Workloads: append(smallWorkloads("", "",
+	all := smallWorkloads("", "",
 		puts(1, 3000, 200), puts(64, 30000, 3000), puts(1000, 50000, 3000),
 		ranges("l", 64, 50000, 5000), ranges("l", 1000, 60000, 5000),
 		ranges("s", 64, 50000, 5000), ranges("s", 1000, 60000, 5000),
@@ -43,7 +44,9 @@ func oneMember() Scenario {
 		smallLoad{"txn-mixed", "txn, even mix of puts and ranges of up to 1,000 keys", txnMixed, 64, 2500, 128},
 		smallLoad{"stm", "STM, 2 of 1,000 keys per transaction, 1 written", stm, 64, 15000, 1000},
 		keepAlives(64), keepAlives(1000),
-	), lone)}
+	)
+	// The lone put is paced too, so it runs between the costs and the throughputs.
+	return Scenario{ID: "one-member", Members: 1, Paired: true, Setup: warmUp, Workloads: slices.Insert(all, len(all)/2, lone)}
 }
 
 // threeMembers measures clients that are spread over all endpoints.
@@ -54,17 +57,19 @@ func threeMembers() Scenario {
 	)}
 }
 
-// smallWorkloads returns two workloads for each load: its costs and its throughput.
-func smallWorkloads(prefix, suffix string, loads ...smallLoad) (all []Workload) {
+// smallWorkloads returns two workloads for each load: its costs and its throughput. All costs come first, because a server keeps memory
+// that it took at full speed, and that speed differs between the servers.
+func smallWorkloads(prefix, suffix string, loads ...smallLoad) []Workload {
+	var costs, throughputs []Workload
 	for _, l := range loads {
 		title := fmt.Sprintf("%s, %s in flight%s", l.title, report.Count(l.clients), suffix)
-		all = append(all,
+		costs = append(costs,
 			Workload{ID: prefix + l.id + "-cost", Title: title + ": costs" + atRate(l.rate, l.clients), Run: func(r *Round) (report.Sample, error) {
 				return l.cost(r, costSecs, 300*time.Millisecond)
-			}},
-			Workload{ID: prefix + l.id, Title: title + ": throughput", Run: l.throughput})
+			}})
+		throughputs = append(throughputs, Workload{ID: prefix + l.id, Title: title + ": throughput", Run: l.throughput})
 	}
-	return all
+	return append(costs, throughputs...)
 }
 
 func atRate(rate, burst int) string {

@@ -54,9 +54,9 @@ func parse(args []string) (options, error) {
 	f.BoolVar(&o.rusdOnly, "rusd-only", false, "do not run etcd")
 	f.StringVar(&o.minio, "minio", "tools/bin/minio", "S3 server for the backup scenario, which is skipped without it")
 	f.StringVar(&o.dir, "dir", "target/bench", "parent of the data directories; must be on a real disk")
-	f.BoolVar(&o.publish, "publish", false, "run the published workloads and write the page; with -only, measure some of them again")
+	f.BoolVar(&o.publish, "publish", false, "measure what a plain run does, and write the page; with -only, add or repeat some workloads")
 	f.StringVar(&o.out, "out", "docs", "directory of benchmarks.{json,md,svg}, for -publish and -render; README.md is in its parent")
-	f.StringVar(&o.reasons, "reasons", "tools/bench/missed.json", "file that explains missed targets")
+	f.StringVar(&o.reasons, "reasons", "tools/bench/missed.json", "file that explains missed targets and losses")
 	f.StringVar(&o.only, "only", "", "comma-separated scenarios, workloads or name prefixes; empty: all except those that run only by name")
 	f.IntVar(&o.rounds, "rounds", 3, "rounds per server")
 	f.Float64Var(&o.scale, "scale", 1, "scale factor for operation and key counts")
@@ -149,20 +149,18 @@ func run(args []string) error {
 		}
 		return nil
 	}
+	suite, err := loadSuite(o.reasons)
+	if err != nil {
+		return err
+	}
 	if o.render {
-		return render(o.out)
+		return render(o.out, suite)
 	}
-	var only []string
-	if o.only != "" {
-		only = strings.Split(o.only, ",")
-	}
-	if o.publish && only == nil {
-		only = report.PublishedWorkloads()
-	}
+	only := o.selection()
 	if err := validateSelection(only); err != nil {
 		return err
 	}
-	env, err := newEnv(o, only)
+	env, err := newEnv(o, only, suite.Reasons)
 	if err != nil {
 		return err
 	}
@@ -187,7 +185,7 @@ func run(args []string) error {
 	for _, s := range scenarios() {
 		now := env.Run(ctx, s)
 		if measured = append(measured, now...); o.publish && len(now) > 0 {
-			if _, err := report.Render(o.out, now); err != nil {
+			if _, err := report.Render(o.out, suite, now); err != nil {
 				return err
 			}
 			env.logf("%s: saved after %.0f s", s.ID, time.Since(begin).Seconds())
@@ -195,7 +193,7 @@ func run(args []string) error {
 	}
 	env.logf("took %.0f s", time.Since(begin).Seconds())
 	if o.publish {
-		if err := render(o.out); err != nil {
+		if err := render(o.out, suite); err != nil {
 			return err
 		}
 	}
@@ -208,16 +206,42 @@ func run(args []string) error {
 	return report.PrintGrowth(os.Stdout, measured)
 }
 
+// selection returns the names that were requested. Without any, all scenarios run that need no name, also for publishing.
+func (o options) selection() []string {
+	if o.only == "" {
+		return nil
+	}
+	return strings.Split(o.only, ",")
+}
+
+// loadSuite reads the reasons, and lists the workloads that the published results must have to be complete.
+func loadSuite(reasonsPath string) (report.Suite, error) {
+	reasons, err := report.LoadReasons(reasonsPath)
+	if err != nil {
+		return report.Suite{}, fmt.Errorf("%s: %w", reasonsPath, err)
+	}
+	suite := report.Suite{Reasons: reasons}
+	for _, s := range scenarios() {
+		if s.RusdOnly {
+			continue
+		}
+		for _, w := range new(Env).selected(s) {
+			suite.Standard = append(suite.Standard, w.ID)
+		}
+	}
+	return suite, nil
+}
+
 // render writes the page, and names the workloads that should be measured again.
-func render(dir string) error {
-	again, err := report.Render(dir, nil)
+func render(dir string, suite report.Suite) error {
+	again, err := report.Render(dir, suite, nil)
 	if len(again) > 0 {
 		fmt.Fprintf(os.Stderr, "bench: some ratios are missing or did not repeat: make bench MODE=publish ONLY=%s\n", strings.Join(again, ","))
 	}
 	return err
 }
 
-func newEnv(o options, only []string) (*Env, error) {
+func newEnv(o options, only []string, reasons map[string]string) (*Env, error) {
 	self, err := os.Executable()
 	if err != nil {
 		return nil, err
@@ -230,10 +254,6 @@ func newEnv(o options, only []string) (*Env, error) {
 		servers = append(servers, proc.Server{Name: "before", Bin: o.before})
 	}
 	servers = append(servers, proc.Server{Name: "rusd", Bin: o.rusd})
-	reasons, err := report.LoadReasons(o.reasons)
-	if err != nil {
-		return nil, fmt.Errorf("%s: %w", o.reasons, err)
-	}
 	for i, server := range servers {
 		servers[i].Launcher = o.launcher
 		if _, err := os.Stat(server.Bin); err != nil {

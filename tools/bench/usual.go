@@ -22,7 +22,15 @@ func smallStore() Scenario {
 	return Scenario{ID: "small", Members: 1, Workloads: []Workload{
 		{ID: "small-store", Title: "100k keys of 50 + 64 B, individual puts from 64 clients", Run: func(r *Round) (report.Sample, error) {
 			n := r.N(smallKeys, 64)
-			return r.Cost(func() (float64, error) { return float64(n), r.putMany(n, 1, 64, itself, millionName, 64) })
+			sample, err := r.Cost(func() (float64, error) { return float64(n), r.putMany(n, 1, 64, itself, millionName, 64) })
+			if err != nil {
+				return nil, err
+			}
+			// The peak depends on the rate, so the servers are compared at rest.
+			sleep(r.ctx, r.scaled(backgroundDelay))
+			usage, err := r.cluster.Usage()
+			sample["rss_mib"] = mib(usage.ResidentByte)
+			return sample, err
 		}},
 	}}
 }

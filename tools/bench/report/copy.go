@@ -5,7 +5,7 @@ import (
 	"strings"
 )
 
-// copyRows compare two tools, not two servers, so the README's summary leaves them out.
+// copyRows compare the tools that come with the servers.
 var copyRows = []publishedRow{
 	{"copy-first", "copy_rate", "throughput of the first copy", false},
 	{"copy-first", "copier_mib", "peak resident memory of the copier", false},

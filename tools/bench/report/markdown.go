@@ -89,14 +89,13 @@ type documents struct {
 	again         []string // workloads that are missing, or have a ratio that varies
 }
 
-// comparison is a published ratio to etcd.
+// comparison is one metric of a workload on both servers.
 type comparison struct {
 	title    string
 	workload *Workload
 	metric   Metric
 	ratio    Ratio
 	text     string // as the page shows it
-	headline bool
 }
 
 // compare returns the comparison for a row, and false if a server lacks its values.
@@ -109,7 +108,7 @@ func (row publishedRow) compare(w *Workload) (comparison, bool) {
 	return c, ok
 }
 
-func (c comparison) isLoss() bool { return c.text != "-" && isLoss(c.ratio, c.metric) }
+func (c comparison) hasRatio() bool { return c.text != "-" }
 
 func (c comparison) result() string {
 	if c.isLoss() {
@@ -118,9 +117,9 @@ func (c comparison) result() string {
 	return c.text
 }
 
-func markdown(r *Results) documents {
+func markdown(r *Results, suite Suite) documents {
 	var rows strings.Builder
-	var compared []comparison
+	var headlines []comparison
 	var again []string
 	for _, row := range publishedRows {
 		w, metric := r.Workloads[row.workload], MetricOf(row.metric)
@@ -133,9 +132,8 @@ func markdown(r *Results) documents {
 		if c.ratio.High > (1+SpreadMax)*c.ratio.Low {
 			again = append(again, row.workload)
 		}
-		if ok {
-			c.headline = row.headline
-			compared = append(compared, c)
+		if ok && row.headline {
+			headlines = append(headlines, c)
 		}
 		fmt.Fprintf(&rows, "| %s (%s) | %s | %s | %s | %s | %s |\n", row.title, metric.Unit, w.load(), repeated(etcd), repeated(rusd),
 			c.result(), ratioText(etcd, w.Values("before", row.metric)))
@@ -145,24 +143,17 @@ func markdown(r *Results) documents {
 			again = append(again, id)
 		}
 	}
-	var measured []*Workload
+	measured := slices.Collect(maps.Values(r.Workloads))
 	var build Build // all workloads have the same
-	for _, id := range slices.Concat(PublishedWorkloads(), ScaleWorkloads()) {
-		if w := r.Workloads[id]; w != nil {
-			measured = append(measured, w)
-			build = w.Build
-		}
+	if len(measured) > 0 {
+		build = measured[0].Build
 	}
-	shared, comparedShared := sharedSection(r)
-	scale, comparedAtScale := scaleSection(r)
+	all := newTally(r, suite)
 	cargo, aboutCargo := cargoSection(r, build)
 	page := fmt.Sprintf(pageFormat, build.sentence()+runs(measured), 100*SpreadMax, rows.String())
-	summary, chart := summarize(slices.Concat(compared, comparedShared, comparedAtScale), aboutCargo)
-	return documents{withoutEmptyColumns(page + cargo + shared + copySection(r) + estimateSection(r) + scale), summary, chart, distinct(again)}
-}
-
-func isLoss(ratio Ratio, metric Metric) bool {
-	return ratio.Median != 1 && ratio.Median < 1 == metric.Higher
+	summary, chart := summarize(headlines, all, aboutCargo)
+	page += all.section() + cargo + sharedSection(r) + copySection(r) + estimateSection(r) + scaleSection(r)
+	return documents{withoutEmptyColumns(page), summary, chart, distinct(again)}
 }
 
 // runs says what was measured, where and how.

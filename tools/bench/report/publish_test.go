@@ -12,11 +12,15 @@ type pair = [2]float64
 
 // published renders the workloads beside an empty README, and returns the directory of the page.
 func published(t *testing.T, workloads ...*Workload) string {
+	return publishedIn(t, Suite{}, workloads...)
+}
+
+func publishedIn(t *testing.T, suite Suite, workloads ...*Workload) string {
 	dir := filepath.Join(t.TempDir(), "docs")
 	if err := os.WriteFile(filepath.Join(dir, readmeFile), []byte(summaryBegin+summaryEnd), 0o644); err != nil {
 		t.Fatal(err)
 	}
-	if _, err := Render(dir, workloads); err != nil {
+	if _, err := Render(dir, suite, workloads); err != nil {
 		t.Fatal(err)
 	}
 	return dir
@@ -58,7 +62,7 @@ func TestTheWorstLossMayBeInAnyTable(t *testing.T) {
 		"small get beside LISTs":      measured("shared-lists", "get_p99_ms", pair{1, 4}, pair{1, 4}),
 	} {
 		readme := read(t, published(t, headline(), slight, worst), readmeFile)
-		expect(t, readme, title, "2 of the 3 published ratios")
+		expect(t, readme, title, "2 of the 3 ratios")
 		reject(t, readme, "idle members")
 	}
 }
@@ -108,7 +112,7 @@ func TestTheChartHasTheRowsOfTheSummary(t *testing.T) {
 	if err := os.Remove(filepath.Join(dir, resultsFile)); err != nil {
 		t.Fatal(err)
 	}
-	_, err := Render(dir, nil)
+	_, err := Render(dir, Suite{}, nil)
 	if _, statErr := os.Stat(filepath.Join(dir, chartFile)); err != nil || statErr == nil {
 		t.Error("the chart outlives its figures", err)
 	}
@@ -144,10 +148,10 @@ func TestTheStatedBuildMustAgreeWithTheBinary(t *testing.T) {
 	}
 }
 
-func TestCopiersAreOnThePageButNotInTheSummary(t *testing.T) {
+func TestCopiersAreOnThePageAndTheirLossesCount(t *testing.T) {
 	dir := published(t, headline(), measured("copy-follow", "lag_max_ms", pair{100, 200}, pair{100, 400}))
 	expect(t, read(t, dir, pageFile), "| make-mirror | rusd copy |", "| lag behind pod updates, maximum (ms) | 100 | 200-400 |")
-	reject(t, read(t, dir, readmeFile), "lag behind")
+	expect(t, read(t, dir, readmeFile), "lag behind", "1 of the 2 ratios")
 }
 
 func TestAHeldLoadIsPublishedWithItsDuration(t *testing.T) {

@@ -21,6 +21,12 @@ const (
 	summaryEnd   = "<!-- end of generated text -->\n"
 )
 
+// Suite is what the pages need besides the results.
+type Suite struct {
+	Standard []string          // the workloads in which a plain run compares rusd with etcd
+	Reasons  map[string]string // see LoadReasons
+}
+
 // Fits returns an error if DIR/benchmarks.json holds results from a different build or machine than stamp.
 func Fits(dir string, stamp *Workload) error {
 	results, err := Load(filepath.Join(dir, resultsFile))
@@ -32,7 +38,7 @@ func Fits(dir string, stamp *Workload) error {
 
 // Render merges new workloads into DIR/benchmarks.json, and renders the page, the chart and the README's summary from all results. It
 // returns the workloads that should be measured again.
-func Render(dir string, now []*Workload) (again []string, err error) {
+func Render(dir string, suite Suite, now []*Workload) (again []string, err error) {
 	path := filepath.Join(dir, resultsFile)
 	results, err := Load(path)
 	if err != nil {
@@ -50,7 +56,7 @@ func Render(dir string, now []*Workload) (again []string, err error) {
 	if err := results.Save(path); err != nil {
 		return nil, err
 	}
-	rendered := markdown(results)
+	rendered := markdown(results, suite)
 	if err := os.WriteFile(filepath.Join(dir, pageFile), []byte(rendered.page), 0o644); err != nil {
 		return nil, err
 	}
@@ -78,7 +84,7 @@ func writeChart(path, chart string) error {
 	return os.WriteFile(path, []byte(chart), 0o644)
 }
 
-// LoadReasons reads why targets are missed: "put-64 cpu_ms" -> a sentence. The file is written by hand.
+// LoadReasons reads why targets are missed, or why rusd loses: "put-64 cpu_ms" -> a sentence.
 func LoadReasons(path string) (map[string]string, error) {
 	reasons := map[string]string{}
 	text, err := os.ReadFile(path)

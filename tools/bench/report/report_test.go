@@ -158,7 +158,7 @@ func TestRangesAndAllLossesArePublished(t *testing.T) {
 		{measured("idle-members", "idle_cpu_ms", round{1, 3}, round{1, 2}), "| 200-240 |", "2.50x (2.00-3.00), **loss**"},
 		{measured("3m-put-64", "rate", round{2, 1}, round{2, 1}), "0.50x, **loss**", "0.50x, **loss**"},
 	} {
-		_, err := Render(dir, []*Workload{c.w})
+		_, err := Render(dir, Suite{}, []*Workload{c.w})
 		if page, readme := read(t, dir, pageFile), read(t, dir, readmeFile); err != nil || !strings.Contains(page, c.page) || !strings.Contains(readme, c.readme) {
 			t.Errorf("%+v: %v\n%s\n%s", c, err, page, readme)
 		}
@@ -168,7 +168,7 @@ func TestRangesAndAllLossesArePublished(t *testing.T) {
 	if Fits(dir, failed) != nil || Fits(dir, other) == nil {
 		t.Error("only results of the same build fit")
 	}
-	if again, err := Render(dir, []*Workload{other}); err != nil || len(again) != len(PublishedWorkloads())-1 || strings.Contains(read(t, dir, readmeFile), "**loss**") {
+	if again, err := Render(dir, Suite{}, []*Workload{other}); err != nil || len(again) != len(PublishedWorkloads())-1 || strings.Contains(read(t, dir, readmeFile), "**loss**") {
 		t.Error("two builds share the page", again, err)
 	}
 }
@@ -176,30 +176,15 @@ func TestRangesAndAllLossesArePublished(t *testing.T) {
 func TestRowsAtScaleShowTheirRangesAndLosses(t *testing.T) {
 	type round = [2]float64
 	results := &Results{Workloads: map[string]*Workload{}}
-	if strings.Contains(markdown(results).page, "## Overload") {
+	if strings.Contains(markdown(results, Suite{}).page, "## Overload") {
 		t.Error("a section without results")
 	}
 	results.Merge([]*Workload{measured("large-start", "time_s", round{1, 2}, round{1, 4}), measured("keys-get", "read_b", round{1, 50}, round{1, 50})})
-	page := markdown(results).page
+	page := markdown(results, Suite{}).page
 	for _, row := range []string{"| 1.00 | 2.00-4.00 | 3.00x (2.00-4.00), **loss** |\n", "| - | 50.0 | - |\n"} {
 		if !strings.Contains(page, row) {
 			t.Errorf("no %q in\n%s", row, page)
 		}
-	}
-}
-
-func TestDocumentsMatchTheResults(t *testing.T) {
-	const dir = "../../../docs"
-	results, err := Load(filepath.Join(dir, resultsFile))
-	if err != nil {
-		t.Fatal(err)
-	}
-	rendered := markdown(results)
-	if rendered.chart != "" && read(t, dir, chartFile) != rendered.chart {
-		t.Error("the chart is out of date: run tools/bin/bench -render")
-	}
-	if read(t, dir, pageFile) != rendered.page || !strings.Contains(read(t, dir, readmeFile), summaryBegin+"\n"+rendered.summary+"\n"+summaryEnd) {
-		t.Error("the page or the README is out of date: run tools/bin/bench -render")
 	}
 }
 

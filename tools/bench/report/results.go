@@ -87,10 +87,11 @@ func (r *Results) fits(w *Workload) error {
 	return nil
 }
 
-// RoundsMin returns how many rounds these workloads need to be published. One is enough for those that hold a load for minutes.
+// RoundsMin returns how many rounds these workloads need to be published. One is enough for those that hold a load for minutes,
+// and for a store that is filled once for all rounds.
 func RoundsMin(ids ...string) int {
 	for _, id := range ids {
-		if id != "node-leases" && id != "idle-control-plane" {
+		if id != "node-leases" && id != "idle-control-plane" && id != "fill" {
 			return PublishedRoundsMin
 		}
 	}

@@ -49,8 +49,8 @@ Each figure is the range of the rounds.
 |---|---|---:|---:|---|---:|
 %s`
 
-// scaleSection renders the rows that were measured, and returns their ratios.
-func scaleSection(r *Results) (section string, compared []comparison) {
+// scaleSection renders the rows that were measured.
+func scaleSection(r *Results) string {
 	var rows strings.Builder
 	for _, row := range scaleRows {
 		w := r.Workloads[row.workload]
@@ -59,22 +59,20 @@ func scaleSection(r *Results) (section string, compared []comparison) {
 		}
 		row.title = strings.ReplaceAll(row.title, flooded, w.offeredLoad())
 		etcd, rusd := w.Values("etcd", row.metric), w.Values("rusd", row.metric)
-		c, ok := row.compare(w)
+		c, _ := row.compare(w)
 		switch {
 		case row.metric == "read_b": // etcd reads through a memory map, which the kernel does not count
 			etcd, c.text = nil, "-"
 		case row.metric == "offered" || row.metric == "cpu_factor": // these do not compare the servers
 			c.text = "-"
-		case ok:
-			compared = append(compared, c)
 		}
 		fmt.Fprintf(&rows, "| %s (%s) | %s | %s | %s | %s | %s |\n", row.title, c.metric.Unit, w.load(),
 			valueRange(etcd), valueRange(rusd), c.result(), valueRange(w.Values(Tenth, row.metric)))
 	}
 	if rows.Len() == 0 {
-		return "", nil
+		return ""
 	}
-	return fmt.Sprintf(scaleFormat, rows.String()), compared
+	return fmt.Sprintf(scaleFormat, rows.String())
 }
 
 // offeredLoad names what a flood of requests achieved. The client shares the cores, and may be too slow to overload a server.

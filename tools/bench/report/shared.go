@@ -22,8 +22,8 @@ Each figure is the range of the rounds. The second connection carries no large r
 |---|---|---:|---:|---|---:|---:|
 %s`
 
-// sharedSection renders the rows that were measured, and returns their ratios.
-func sharedSection(r *Results) (section string, compared []comparison) {
+// sharedSection renders the rows that were measured.
+func sharedSection(r *Results) string {
 	var rows strings.Builder
 	for _, row := range sharedRows {
 		w := r.Workloads[row.workload]
@@ -34,14 +34,13 @@ func sharedSection(r *Results) (section string, compared []comparison) {
 		if !ok {
 			continue
 		}
-		compared = append(compared, c)
 		rusd, plain := w.Values("rusd", row.metric), "plain_"+row.metric
 		fmt.Fprintf(&rows, "| %s (%s) | %s | %s | %s | %s | %s | %s |\n", row.title, c.metric.Unit, w.load(),
 			valueRange(w.Values("etcd", row.metric)), valueRange(rusd), c.result(),
 			valueRange(w.Values("etcd", plain)), valueRange(w.Values("rusd", plain)))
 	}
-	if len(compared) == 0 {
-		return "", nil
+	if rows.Len() == 0 {
+		return ""
 	}
-	return fmt.Sprintf(sharedFormat, rows.String()), compared
+	return fmt.Sprintf(sharedFormat, rows.String())
 }

@@ -19,17 +19,13 @@ Measured beside etcd %s on one machine (%s), which also ran the load generator.
 %s
 `
 
-// summarize renders the headline rows and the worst loss among all published ratios, as the README's text and as a chart.
-func summarize(compared []comparison, aboutCargo string) (summary, chart string) {
-	shown := slices.DeleteFunc(slices.Clone(compared), func(c comparison) bool { return !c.headline })
-	losses := slices.DeleteFunc(slices.Clone(compared), func(c comparison) bool { return !c.isLoss() })
-	aboutLosses := fmt.Sprintf("rusd loses to etcd in none of the %d published ratios.", len(compared))
-	if len(losses) > 0 {
-		worst := slices.MaxFunc(losses, func(a, b comparison) int { return cmp.Compare(a.factor(), b.factor()) })
-		if !worst.headline {
+// summarize renders the headline rows and the worst of all ratios, as the README's text and as a chart.
+func summarize(shown []comparison, all tally, aboutCargo string) (summary, chart string) {
+	if lost := all.lostRatios(); len(lost) > 0 {
+		worst := slices.MaxFunc(lost, func(a, b comparison) int { return cmp.Compare(a.factor(), b.factor()) })
+		if !slices.Contains(shown, worst) {
 			shown = append(shown, worst)
 		}
-		aboutLosses = fmt.Sprintf("rusd loses to etcd in %d of the %d published ratios, and the table includes the worst loss.", len(losses), len(compared))
 	}
 	if len(shown) == 0 {
 		return "No figures are published for this version.\n", ""
@@ -42,7 +38,7 @@ func summarize(compared []comparison, aboutCargo string) (summary, chart string)
 	}
 	w := shown[0].workload
 	return fmt.Sprintf(summaryFormat, w.Etcd, w.Machine.Place(), w.Build.sentence(), aboutCargo,
-		span(fmt.Sprint(slices.Min(rounds)), fmt.Sprint(slices.Max(rounds))), rows.String(), aboutLosses), drawChart(shown)
+		span(fmt.Sprint(slices.Min(rounds)), fmt.Sprint(slices.Max(rounds))), rows.String(), all.sentences()), drawChart(shown)
 }
 
 // factor is how far the ratio is from 1, in either direction.
