@@ -72,7 +72,7 @@ func cargoSection(r *Results, build Build) (section, sentence string) {
 		if !ok {
 			continue
 		}
-		toEtcd, _ := Ratios(w.Values("etcd", row.metric), cargo)
+		toEtcd := ratioText(w.Values("etcd", row.metric), cargo)
 		fmt.Fprintf(&rows, "| %s (%s) | %s | %s | %s | %s |\n", row.title, MetricOf(row.metric).Unit, median(packaged), median(cargo), ratio, toEtcd)
 		if row.metric == "cpu_ms" {
 			cpuRatios = append(cpuRatios, ratio.Median)

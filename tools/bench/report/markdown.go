@@ -13,6 +13,10 @@ const (
 	SpreadMax = 0.15
 	// PublishedRoundsMin is the number of rounds that show whether a figure repeats.
 	PublishedRoundsMin = 2
+	// etcdSpreadMax is the factor by which etcd's rounds may differ. Beyond it, a ratio would depend on which rounds happened to run.
+	etcdSpreadMax = 2
+	// unstableText stands in place of such a ratio.
+	unstableText = "etcd varies"
 )
 
 // publishedRow is one row of the page. The README has the headline rows and the worst loss.
@@ -77,6 +81,7 @@ This page is generated from [benchmarks.json](benchmarks.json), which has every 
 %s
 
 Figures are medians, or ranges where the rounds differ by more than %.0f %%. Lower is better, except for throughput, rates and nodes.
+There is no ratio where etcd varies by more than a factor of %d.
 
 | measure | load | etcd | rusd | rusd / etcd | earlier rusd / etcd |
 |---|---|---:|---:|---|---|
@@ -98,17 +103,33 @@ type comparison struct {
 	text     string // as the page shows it
 }
 
-// compare returns the comparison for a row, and false if a server lacks its values.
+// compare returns the comparison for a row, and false if it has no ratio.
 func (row publishedRow) compare(w *Workload) (comparison, bool) {
-	ratio, ok := Ratios(w.Values("etcd", row.metric), w.Values("rusd", row.metric))
+	etcd, rusd := w.Values("etcd", row.metric), w.Values("rusd", row.metric)
+	ratio, ok := publishedRatio(etcd, rusd)
 	c := comparison{title: row.title, workload: w, metric: MetricOf(row.metric), ratio: ratio, text: "-"}
 	if ok {
 		c.text = ratio.String()
+	} else if len(rusd) > 0 && isUnstable(etcd) {
+		c.text = unstableText
 	}
 	return c, ok
 }
 
-func (c comparison) hasRatio() bool { return c.text != "-" }
+// isUnstable reports whether etcd's rounds are too far apart for a ratio. That includes a round of zero beside any that is larger.
+func isUnstable(etcd []float64) bool {
+	return len(etcd) > 1 && slices.Max(etcd) > etcdSpreadMax*slices.Min(etcd)
+}
+
+// publishedRatio is like Ratios, but has no result if etcd's rounds are unstable.
+func publishedRatio(etcd, other []float64) (Ratio, bool) {
+	if isUnstable(etcd) {
+		return Ratio{}, false
+	}
+	return Ratios(etcd, other)
+}
+
+func (c comparison) hasRatio() bool { return c.text != "-" && c.text != unstableText }
 
 func (c comparison) result() string {
 	if c.isLoss() {
@@ -129,7 +150,7 @@ func markdown(r *Results, suite Suite) documents {
 		}
 		etcd, rusd := w.Values("etcd", row.metric), w.Values("rusd", row.metric)
 		c, ok := row.compare(w)
-		if c.ratio.High > (1+SpreadMax)*c.ratio.Low {
+		if c.ratio.High > (1+SpreadMax)*c.ratio.Low || isUnstable(etcd) {
 			again = append(again, row.workload)
 		}
 		if ok && row.headline {
@@ -150,7 +171,7 @@ func markdown(r *Results, suite Suite) documents {
 	}
 	all := newTally(r, suite)
 	cargo, aboutCargo := cargoSection(r, build)
-	page := fmt.Sprintf(pageFormat, build.sentence()+runs(measured), 100*SpreadMax, rows.String())
+	page := fmt.Sprintf(pageFormat, build.sentence()+runs(measured), 100*SpreadMax, etcdSpreadMax, rows.String())
 	summary, chart := summarize(headlines, all, aboutCargo)
 	page += all.section() + cargo + sharedSection(r) + copySection(r) + estimateSection(r) + scaleSection(r)
 	return documents{withoutEmptyColumns(page), summary, chart, distinct(again)}
@@ -204,7 +225,7 @@ func repeated(values []float64) string {
 }
 
 func ratioText(etcd, other []float64) string {
-	r, ok := Ratios(etcd, other)
+	r, ok := publishedRatio(etcd, other)
 	if !ok {
 		return "-"
 	}

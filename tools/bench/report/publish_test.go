@@ -4,6 +4,7 @@ import (
 	"encoding/xml"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"testing"
 )
@@ -178,4 +179,33 @@ func TestEmptyColumnsAreOmitted(t *testing.T) {
 	if got != "text\n| a | c |\n|---|---:|\n| 1 | |\n| 2 | 3 |\n" {
 		t.Error(got)
 	}
+}
+
+func TestUnstableRoundsOfEtcdHaveNoRatio(t *testing.T) {
+	for etcd, want := range map[pair]string{{0, 1.5}: "| 0-1.50 | 12.0 | etcd varies |", {1, 2.1}: "| 1.00-2.10 | 12.0 | etcd varies |", {1, 2}: "| 9.00x (6.00-12.0) |"} {
+		dir := published(t, headline(), measured("overload-1m-large-slow", "rate", pair{etcd[0], 12}, pair{etcd[1], 12}))
+		expect(t, read(t, dir, pageFile), want)
+		if readme := read(t, dir, readmeFile); strings.Contains(readme, "of the 1 ratios") != strings.Contains(want, "varies") {
+			t.Errorf("%v:\n%s", etcd, readme)
+		}
+	}
+}
+
+func TestAnyRowMayLackItsRatio(t *testing.T) {
+	unstable := []pair{{10, 1}, {30, 1}}
+	w := with(with(measured("saturated-put", "cpu_ms", unstable...), Cargo, "cpu_ms", 2, 2), "before", "cpu_ms", 4, 4)
+	shared := measured("shared-lists", "get_p99_ms", unstable...)
+	w.Build.Kind, shared.Build.Kind = Packaged, Packaged
+	dir := published(t, w, shared)
+	expect(t, read(t, dir, pageFile), "| 10.0-30.0 | 1.00 | etcd varies |\n", "| 1.00 | 2.00 | 2.00x |\n", "on one connection (ms) | 10.0-30.0 | 1.00 | etcd varies |")
+	if again, err := Render(dir, Suite{}, nil); err != nil || !slices.Contains(again, w.ID) {
+		t.Error("it is not measured again:", again, err)
+	}
+}
+
+func TestAnUnstableEtcdHidesNoLoss(t *testing.T) {
+	dir := published(t, headline(), measured("large-start", "time_s", pair{1, 9}, pair{3, 9}))
+	expect(t, lossTable(t, dir), "| 1.00-3.00 | 9.00 | etcd varies |")
+	expect(t, read(t, dir, pageFile), "| etcd varies, **loss** |")
+	expect(t, read(t, dir, readmeFile), "Losses without a ratio: 1.")
 }

@@ -30,8 +30,8 @@ func sharedSection(r *Results) string {
 		if w == nil {
 			continue
 		}
-		c, ok := row.compare(w)
-		if !ok {
+		c, _ := row.compare(w)
+		if c.text == "-" {
 			continue
 		}
 		rusd, plain := w.Values("rusd", row.metric), "plain_"+row.metric
