@@ -266,20 +266,22 @@ func TestAnEventStandsForTheSkippedUpdatesOfItsPod(t *testing.T) {
 }
 
 func TestOnlyANumberOfNodesThatWasHeldIsReported(t *testing.T) {
-	for _, c := range []struct{ briefly, lastingly, want int }{{200000, 200000, 100000}, {30000, 30000, 29687}, {100000, 80000, 72250}, {0, 0, 0}, {9000, 0, 0}} {
+	for _, c := range []struct{ briefly, lastingly, want int }{
+		{9000000, 9000000, 1000000}, {900000, 900000, 900000}, {300000, 300000, 300000}, {30000, 30000, 29687}, {100000, 80000, 72250}, {0, 0, 0}, {9000, 0, 0},
+	} {
 		attempts := 0
-		sample, err := mostNodes(100000, time.Second, time.Minute, func(nodes int, duration time.Duration) (report.Sample, error) {
+		sample, err := mostNodes(100000, 1000000, time.Second, time.Minute, func(nodes int, duration time.Duration) (report.Sample, error) {
 			if attempts++; attempts == 1 || nodes > c.briefly || duration == time.Minute && nodes > c.lastingly { // the first one stalls
 				return nil, kube.ErrOverloaded
 			}
 			return report.Sample{"nodes": float64(nodes)}, nil
 		})
-		if int(sample["nodes"]) != c.want || (err != nil) != (c.want == 0) {
+		if int(sample["nodes"]) != c.want || (err != nil) != (c.want == 0) || err == nil && sample["nodes_max"] != 1000000 {
 			t.Errorf("%+v: %v, %v", c, sample, err)
 		}
 	}
 	wrong := errors.New("a wrong event")
-	if _, err := mostNodes(1000, 1, 2, func(int, time.Duration) (report.Sample, error) { return nil, wrong }); err != wrong {
+	if _, err := mostNodes(1000, 1000, 1, 2, func(int, time.Duration) (report.Sample, error) { return nil, wrong }); err != wrong {
 		t.Errorf("a wrong answer is no overload: %v", err)
 	}
 }
@@ -342,6 +344,21 @@ func TestDocumentsMatchTheResults(t *testing.T) {
 	for _, file := range files {
 		if text, _ := os.ReadFile(filepath.Join(copied, file)); string(text) != stored[file] {
 			t.Errorf("%s is out of date: run tools/bin/bench -render", file)
+		}
+	}
+}
+
+func TestTheSearchForNodesDoublesAndThenBisects(t *testing.T) {
+	for most, want := range map[int][]int{6400: {100, 200, 400, 400, 300, 350, 350, 325, 325, 312, 312, 300}, 100: {100, 100}} {
+		var tried []int
+		_, err := mostNodes(100, most, 1, 2, func(nodes int, _ time.Duration) (report.Sample, error) {
+			if tried = append(tried, nodes); nodes > 300 {
+				return nil, kube.ErrOverloaded
+			}
+			return report.Sample{}, nil
+		})
+		if err != nil || !slices.Equal(tried, want) {
+			t.Errorf("up to %d: %v, %v", most, tried, err)
 		}
 	}
 }

@@ -16,6 +16,9 @@ const (
 	nodeStep     = 20 * time.Second
 	renewalLimit = 100 * time.Millisecond
 	defaultHold  = 10 * time.Minute
+	firstNodes   = 100000
+	// nodesMax only ends a search in which no step fails. That many nodes send 640,000 renewals a second.
+	nodesMax = 64 * firstNodes
 )
 
 // nodeLeases finds the largest Kubernetes cluster whose node leases a server can carry.
@@ -23,15 +26,25 @@ func nodeLeases() Scenario {
 	return Scenario{ID: "node-leases", Members: 3, TLS: true, ByName: true, Flags: []string{largeQuota}, Workloads: []Workload{{
 		ID: "node-leases", Title: "most nodes that renew their leases every 10 s at a p99 under 100 ms, 3 members, TLS",
 		Run: func(r *Round) (report.Sample, error) {
-			return mostNodes(r.N(report.NodesMax, 1), r.scaled(nodeStep), r.scaled(r.env.Hold), r.renewLeases)
+			first, most := r.N(firstNodes, 1), r.N(nodesMax, 1)
+			if r.env.Smoke { // Its lenient limit would let every step pass, and each step starts a cluster.
+				most = first
+			}
+			return mostNodes(first, most, r.scaled(nodeStep), r.scaled(r.env.Hold), r.renewLeases)
 		},
 	}}}
 }
 
-// mostNodes bisects to within 5 % by short steps, and returns the sample of the first hold that succeeds. Each failed hold takes 15 % off.
-func mostNodes(most int, step, hold time.Duration, try func(nodes int, duration time.Duration) (report.Sample, error)) (report.Sample, error) {
-	least, good := max(most/200, 1), 0
-	for nodes, bad := most, most; bad-good > max(bad/20, least); nodes = (good + bad) / 2 {
+// mostNodes doubles the nodes from first until a short step fails or most is reached, and then bisects to within 5 %. It returns the sample
+// of the first hold that succeeds. Each failed hold takes 15 % off.
+func mostNodes(first, most int, step, hold time.Duration, try func(nodes int, duration time.Duration) (report.Sample, error)) (report.Sample, error) {
+	least := max(first/200, 1)
+	good, bad := 0, 0 // Each is zero until a step has had that outcome.
+	for good < most && (bad == 0 || bad-good > max(bad/20, least)) {
+		nodes := (good + bad) / 2
+		if bad == 0 {
+			nodes = min(max(2*good, first), most)
+		}
 		_, err := try(nodes, step)
 		if errors.Is(err, kube.ErrOverloaded) { // one stall of the machine fails a short step, and the search would never return above it
 			_, err = try(nodes, step)
@@ -47,6 +60,9 @@ func mostNodes(most int, step, hold time.Duration, try func(nodes int, duration 
 	}
 	for nodes := good; nodes >= least; nodes = nodes * 85 / 100 {
 		if sample, err := try(nodes, hold); !errors.Is(err, kube.ErrOverloaded) {
+			if err == nil {
+				sample["nodes_max"] = float64(most)
+			}
 			return sample, err
 		}
 	}

@@ -14,7 +14,7 @@ const toleranceFactor = 1.05
 var (
 	// uncomparedMetrics are never a win or a loss.
 	uncomparedMetrics = []string{
-		"held_s", "offered", "paced_rate", "keys", "pods", "store_mb", "logical_mib", "client_cpu_ms", // These describe the load.
+		"held_s", "offered", "paced_rate", "keys", "pods", "store_mb", "logical_mib", "client_cpu_ms", "nodes_max", // These describe the load.
 		"cpu_factor", "put_kept", // These compare a server with itself.
 		"disk_per_live", "peak_per_live", // These repeat the ratio of the disk usage.
 		"read_b", // etcd reads through a memory map, which the kernel does not count.
@@ -164,7 +164,7 @@ func (t tally) section() string {
 		}
 		cause := strings.ReplaceAll(cmp.Or(t.suite.Reasons[w.ID+" "+c.metric.ID], "cause not measured"), "|", "&#124;")
 		text += fmt.Sprintf("| `%s` | %s | %s | %s | %s | %s |\n", w.ID, measure,
-			repeated(w.Values("etcd", c.metric.ID)), repeated(w.Values("rusd", c.metric.ID)), c.text, cause)
+			w.atLeast("etcd", c.metric.ID)+repeated(w.Values("etcd", c.metric.ID)), repeated(w.Values("rusd", c.metric.ID)), c.text, cause)
 	}
 	return text
 }

@@ -108,12 +108,17 @@ func (row publishedRow) compare(w *Workload) (comparison, bool) {
 	etcd, rusd := w.Values("etcd", row.metric), w.Values("rusd", row.metric)
 	ratio, ok := publishedRatio(etcd, rusd)
 	c := comparison{title: row.title, workload: w, metric: MetricOf(row.metric), ratio: ratio, text: "-"}
-	if ok {
-		c.text = ratio.String()
-	} else if len(rusd) > 0 && isUnstable(etcd) {
+	etcdAtBound, rusdAtBound := w.isAtBound("etcd", row.metric), w.isAtBound("rusd", row.metric)
+	switch {
+	case len(rusd) > 0 && isUnstable(etcd):
 		c.text = unstableText
+	case !ok || etcdAtBound && rusdAtBound: // Two lower limits say nothing about their ratio.
+	case etcdAtBound:
+		c.text = "at most " + ratio.String()
+	default:
+		c.text = w.atLeast("rusd", row.metric) + ratio.String()
 	}
-	return c, ok
+	return c, c.hasRatio()
 }
 
 // isUnstable reports whether etcd's rounds are too far apart for a ratio. That includes a round of zero beside any that is larger.

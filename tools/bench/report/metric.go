@@ -90,6 +90,7 @@ var Metrics = []Metric{
 	{"count_us", "count of 50,000 keys", "us", false},
 	{"encode_us", "encoding 500 keys", "us", false},
 	{"store_requests", "requests to the object store", "/min", false},
+	{"nodes_max", "bound of the search", "nodes", true},
 	{"keys", "keys", "", false},
 	{"pods", "pods", "", false},
 	{"store_mb", "keys and values", "MB", false},

@@ -161,7 +161,7 @@ func TestAHeldLoadIsPublishedWithItsDuration(t *testing.T) {
 }
 
 func TestTargetsWithConditions(t *testing.T) {
-	for nodes, met := range map[pair]bool{{20000, 40000}: true, {60000, 90000}: false, {60000, NodesMax}: true} {
+	for nodes, met := range map[pair]bool{{20000, 40000}: true, {60000, 90000}: false, {60000, 100000}: true} {
 		if measured("node-leases", "nodes", nodes).Judge("nodes")[0].Met != met {
 			t.Error(nodes)
 		}
@@ -208,4 +208,28 @@ func TestAnUnstableEtcdHidesNoLoss(t *testing.T) {
 	expect(t, lossTable(t, dir), "| 1.00-3.00 | 9.00 | etcd varies |")
 	expect(t, read(t, dir, pageFile), "| etcd varies, **loss** |")
 	expect(t, read(t, dir, readmeFile), "Losses without a ratio: 1.")
+}
+
+func TestANumberOfNodesAtTheBoundIsALowerLimit(t *testing.T) {
+	for _, c := range []struct {
+		nodes pair
+		bound float64 // Results from before the search went upwards have none.
+		want  string
+		met   bool
+	}{
+		{pair{80000, 100000}, 0, "| 80,000 | at least 100,000 | at least 1.25x |", true},
+		{pair{80000, 100000}, 400000, "| 80,000 | 100,000 | 1.25x |", false},
+		{pair{80000, 400000}, 400000, "| 80,000 | at least 400,000 | at least 5.00x |", true},
+		{pair{400000, 200000}, 400000, "| at least 400,000 | 200,000 | at most 0.50x, **loss** |", false},
+		{pair{400000, 400000}, 400000, "| at least 400,000 | at least 400,000 |\n", true},
+	} {
+		w := measured("node-leases", "nodes", c.nodes)
+		if c.bound > 0 {
+			with(with(w, "etcd", "nodes_max", c.bound), "rusd", "nodes_max", c.bound)
+		}
+		expect(t, read(t, published(t, w), pageFile), c.want)
+		if w.Judge("nodes")[0].Met != c.met {
+			t.Errorf("%+v: the target has the wrong verdict", c)
+		}
+	}
 }

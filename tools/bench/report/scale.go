@@ -67,7 +67,8 @@ func scaleSection(r *Results) string {
 			c.text = "-"
 		}
 		fmt.Fprintf(&rows, "| %s (%s) | %s | %s | %s | %s | %s |\n", row.title, c.metric.Unit, w.load(),
-			valueRange(etcd), valueRange(rusd), c.result(), valueRange(w.Values(Tenth, row.metric)))
+			w.atLeast("etcd", row.metric)+valueRange(etcd), w.atLeast("rusd", row.metric)+valueRange(rusd), c.result(),
+			valueRange(w.Values(Tenth, row.metric)))
 	}
 	if rows.Len() == 0 {
 		return ""

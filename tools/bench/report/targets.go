@@ -40,8 +40,6 @@ const (
 const (
 	// Tenth is the name of the server that is rusd with a tenth of the data.
 	Tenth = "tenth"
-	// NodesMax is the most nodes that are tried. That many meet the target, whatever etcd holds.
-	NodesMax = 100000
 	// growthMax is how many times as long an operation may take with ten times the data.
 	growthMax = 12
 	// serialStageGoalUs is the CPU time for each put at which a stage saturates with 250,000 puts a second.
@@ -278,7 +276,7 @@ func (b Target) Judge(w *Workload) Judgement {
 	j.Known = true
 	j.Met = value <= b.Bound
 	if b.AtLeast {
-		j.Met = value >= b.Bound || b.Metric == "nodes" && Median(rusd) >= NodesMax
+		j.Met = value >= b.Bound || w.isAtBound("rusd", b.Metric) // The search cannot show more, whatever etcd holds.
 	}
 	return j
 }
