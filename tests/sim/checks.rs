@@ -244,6 +244,7 @@ async fn monitor_era(cluster: &Cluster, era: usize) {
             })
         });
         let wipes = Vec::from_iter(cluster.seats.iter().map(|state| state.wipes.get()));
+        let starts = Vec::from_iter(cluster.seats.iter().map(|seat| seat.starts.get()));
         let samples = futures::future::join_all(samples).await;
         if cluster.history.era() != era {
             return;
@@ -253,6 +254,7 @@ async fn monitor_era(cluster: &Cluster, era: usize) {
             if cluster.seats[seat].wipes.get() == wipes[seat] {
                 cluster.seats[seat].has_served.set(true);
             }
+            cluster.seats[seat].last_serving_start.set(starts[seat]);
             let (header, term) = (status.header.unwrap_or_default(), status.raft_term);
             revision = revision.max(header.revision);
             if header.member_id == status.leader && *leaders.entry(term).or_insert(seat) != seat {

@@ -47,6 +47,8 @@ pub struct Seat {
     pub is_asleep: Cell<bool>,
     /// How many processes it has had.
     pub starts: Cell<usize>,
+    /// The number of the last process that is known to have finished its start.
+    pub last_serving_start: Cell<usize>,
     started_at: Cell<Option<Instant>>,
     /// Whether its process was paused before it may have had a handler for signals.
     was_paused_early: Cell<bool>,
@@ -65,6 +67,8 @@ pub struct Seat {
     /// Whether its host has the previous release installed.
     pub is_former: Cell<bool>,
     pub disk: Cell<Disk>,
+    /// Its present process has met a disk that was not healthy.
+    had_disk_fault: Cell<bool>,
     /// A sync that began on a slow disk stays slow after the fault. It has ended by this time.
     pub slow_sync_end: Cell<Option<Instant>>,
     /// The flags that tell it how to find its cluster.
@@ -327,6 +331,15 @@ impl Cluster {
                 Some(code @ (0 | 1)) if is_allowed => println!("m{host} has exited with {code}"),
                 _ => self.violation(format!("m{host} has exited without cause, with {code:?}")),
             }
+            // A signal ends an unfinished start at once, as a kill would.
+            let is_healthy = |it: &Seat| {
+                it.last_serving_start.get() == it.starts.get()
+                    && !it.had_disk_fault.get()
+                    && !it.is_in_transition.get()
+            };
+            if code == Some(0) && seat.is_some_and(is_healthy) && has_retained_frames(number) {
+                self.violation(format!("m{host} has shut down, and its log is still in journals"));
+            }
         }
     }
 
@@ -374,6 +387,11 @@ impl Cluster {
         state.is_asleep.set(false);
         state.starts.set(state.starts.get() + 1);
         state.may_exit.set(is_fatal(state.disk.get()));
+        state.had_disk_fault.set(state.disk.get() != self.healthy_disk(seat));
+        if state.is_former.get() && has_retained_frames(seat) {
+            println!("{} was not shut down, so it cannot be rolled back yet", name(seat));
+            state.is_former.set(false);
+        }
         if state.is_former.get() {
             println!("{} runs the previous release", name(seat));
         }
@@ -491,6 +509,7 @@ impl Cluster {
             state.slow_sync_end.update(|known| known.max(Some(end)));
         }
         state.may_exit.set(state.may_exit.get() || is_fatal(disk));
+        state.had_disk_fault.update(|had| had || disk != self.healthy_disk(seat));
     }
 
     /// Notices exits, and restarts the supervised members. It returns after a violation.
@@ -512,6 +531,12 @@ impl Cluster {
 fn election_timeout(flags: &[String]) -> Duration {
     let millis = flags.iter().rev().find_map(|flag| flag.strip_prefix("--election-timeout="));
     Duration::from_millis(millis.map_or(1000, |millis| millis.parse().expect("a number")))
+}
+
+/// Whether a seat's log may refer to its journals. The previous release refuses it then.
+fn has_retained_frames(seat: usize) -> bool {
+    let format = std::fs::read_to_string(directory(seat).join("data/member/FORMAT"));
+    format.is_ok_and(|format| format.contains("retained"))
 }
 
 /// Whether a member may exit because of this disk. A slow or hung disk is no reason.

@@ -69,6 +69,8 @@ const RARE_PATHS: &[(&str, &str)] = &[
     ("deltas purged", "purged all deltas from the Raft log"),
     ("defragmentation", "] defragmented"),
     ("journal replayed", "replaying the journal"),
+    ("frames retained", "large entries stay in the journal"),
+    ("retained frames recovered", "verified the log in retained journals"),
     ("snapshot transfer failed", "failed to send database snapshot"),
     ("snapshot transfer resumed", "snapshot transfer resumed"),
     ("fast failover", "leader is down (peer port closed)"),

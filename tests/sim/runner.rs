@@ -35,6 +35,11 @@ const FAILURES: [&str; 6] = [
     // No history is as old as the retention, whatever a clock says.
     "auto compaction",
 ];
+/// A start survives this loss, so only its log shows a journal that was freed too early.
+const JOURNAL_LOSS: &str = "a journal with applied entries is damaged or missing";
+/// The faults that excuse it.
+const FILE_DAMAGES: [&str; 4] =
+    ["FAULT FlippedBit at", "FAULT ShortFile", "FAULT MissingFile", "FAULT Disk(ReadErrors)"];
 /// Where sled panics if the sync at its close fails. The engine catches that.
 const CAUGHT_PANIC: &str = "src/pagecache/logger.rs:467";
 
@@ -132,7 +137,9 @@ fn run_seed(seed: u64, replays: bool, prints_timeline: bool) -> (Trace, Applied,
     let first_line = |phrase| {
         trace.timeline.lines().find(|line| line.contains(phrase) && !line.contains(CAUGHT_PANIC))
     };
-    let mut failure = FAILURES.into_iter().find_map(first_line).map(|line| line.trim().to_string());
+    let has_damage = FILE_DAMAGES.iter().any(|fault| trace.timeline.contains(fault));
+    let mut phrases = FAILURES.into_iter().chain((!has_damage).then_some(JOURNAL_LOSS));
+    let mut failure = phrases.find_map(first_line).map(|line| line.trim().to_string());
     if !trace.has_passed {
         failure.get_or_insert_with(|| "the scenario has crashed".into());
     }

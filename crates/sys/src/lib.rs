@@ -75,6 +75,9 @@ pub trait System: Sync {
         file.sync_data()
     }
 
+    /// Lets the disk begin with a file's dirty pages, without waiting. A later sync reports errors.
+    fn start_write_back(&self, _file: &File) {}
+
     /// Opens a file for writes that bypass the page cache. They must be whole, aligned sectors.
     fn open_direct(&self, _path: &Path) -> io::Result<File> {
         Err(unsupported("direct I/O"))

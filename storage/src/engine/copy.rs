@@ -134,7 +134,8 @@ impl DbCopy {
     ) -> Result<(), StorageError> {
         let frames: Vec<LogFrame> = shared.log.lock().frames.iter().cloned().collect();
         let same = |copied: &LogFrame, frame: &LogFrame| {
-            copied.first == frame.first && copied.last == frame.last
+            (copied.first, copied.last) == (frame.first, frame.last)
+                && copied.retained.is_some() == frame.retained.is_some()
         };
         let current: HashMap<u64, &LogFrame> =
             frames.iter().map(|frame| (frame.id, frame)).collect();
@@ -156,12 +157,14 @@ impl DbCopy {
                     disk.read_parts(RingName::Log, frame.id, &frame.slots)?
                 && (header.span.first, header.span.last) == (frame.first, frame.last)
             {
-                let parts = self.convert(RingName::Log, parts);
+                let is_retained = frame.retained.is_some();
+                let parts =
+                    if is_retained { Some(parts) } else { self.convert(RingName::Log, parts) };
                 let parts = parts.ok_or_else(|| disk.undecodable(RingName::Log, frame.slots[0]))?;
                 let slots = self.incoming.insert_run(RingName::Log, header, &parts)?;
-                let bytes = stored_bytes(&parts);
+                let bytes = if is_retained { frame.bytes } else { stored_bytes(&parts) };
                 self.log.insert(frame.id, LogFrame { slots, bytes, ..frame.clone() });
-                pass.copied(bytes)?;
+                pass.copied(stored_bytes(&parts))?;
             }
         }
         Ok(())

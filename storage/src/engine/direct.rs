@@ -12,8 +12,8 @@ use std::path::Path;
 const SECTOR_SIZES: [usize; 2] = [512, 4096];
 /// A buffer alignment that suits every disk.
 const ALIGNMENT: usize = 4096;
-/// A larger buffer isn't kept for the next record.
-const BUFFER_BYTES: usize = 256 << 10;
+/// A larger record is written in pieces of this size.
+pub const WRITE_BYTES_MAX: usize = 1 << 20;
 
 /// A preallocated file that is repeatedly overwritten sequentially from its start.
 pub struct DirectWriter {
@@ -34,7 +34,7 @@ impl DirectWriter {
         let mut direct = Self { file, sector: 0, buffer: Vec::new(), end: 0, tail: Vec::new() };
         for sector in SECTOR_SIZES {
             direct.sector = sector;
-            if direct.write(&[0], 0).is_ok() {
+            if direct.write([&[0][..]].into_iter(), 1, 0, &|| ()).is_ok() {
                 (direct.end, direct.tail) = (0, Vec::new());
                 return Some(direct);
             }
@@ -42,34 +42,58 @@ impl DirectWriter {
         None
     }
 
+    /// Continues in another file on the same disk, without a trial write.
+    pub fn move_to(self, path: &Path) -> Option<Self> {
+        Some(Self { file: rusd_sys::system().open_direct(path).ok()?, ..self })
+    }
+
     /// Syncs the file. Some network file systems flush only this descriptor's writes.
     pub fn sync(&self) -> std::io::Result<()> {
         self.file.sync_data()
     }
 
-    /// Writes `record` at offset 0 or directly after the previous record.
-    pub fn write(&mut self, record: &[u8], at: u64) -> std::io::Result<()> {
+    /// Writes a record of `bytes` at offset 0 or directly after the previous record. It calls
+    /// `progress` between two pieces.
+    pub fn write<'a>(
+        &mut self,
+        pieces: impl Iterator<Item = &'a [u8]>,
+        bytes: usize,
+        at: u64,
+        progress: &dyn Fn(),
+    ) -> std::io::Result<()> {
         if at == 0 {
             self.tail.clear();
         } else {
             assert_eq!(at, self.end, "records must be contiguous");
         }
-        let (kept, length) = (self.tail.len(), self.tail.len() + record.len());
-        let padded = length.next_multiple_of(self.sector);
-        self.buffer.resize(self.buffer.len().max(padded + ALIGNMENT), 0);
-        let aligned = self.buffer.as_ptr().align_offset(ALIGNMENT);
-        let sectors = &mut self.buffer[aligned..aligned + padded];
-        sectors[..kept].copy_from_slice(&self.tail);
-        sectors[kept..length].copy_from_slice(record);
-        sectors[length..].fill(0);
-        self.file.write_all_at(sectors, at - kept as u64)?;
-        self.end = at + record.len() as u64;
-        let tail = length / self.sector * self.sector;
-        self.tail.clear();
-        self.tail.extend_from_slice(&sectors[tail..length]);
-        if self.buffer.len() > BUFFER_BYTES {
-            self.buffer = Vec::new();
+        let mut filled = self.tail.len();
+        let mut offset = at - filled as u64;
+        let size = (filled + bytes).next_multiple_of(self.sector).min(WRITE_BYTES_MAX);
+        if self.buffer.len() < size + ALIGNMENT {
+            self.buffer = vec![0; size.next_power_of_two() + ALIGNMENT];
         }
+        let aligned = self.buffer.as_ptr().align_offset(ALIGNMENT);
+        let sectors = &mut self.buffer[aligned..aligned + size];
+        sectors[..filled].copy_from_slice(&self.tail);
+        for mut piece in pieces {
+            while !piece.is_empty() {
+                if filled == size {
+                    self.file.write_all_at(sectors, offset)?;
+                    (filled, offset) = (0, offset + size as u64);
+                    progress();
+                }
+                let count = piece.len().min(size - filled);
+                sectors[filled..filled + count].copy_from_slice(&piece[..count]);
+                (filled, piece) = (filled + count, &piece[count..]);
+            }
+        }
+        let padded = filled.next_multiple_of(self.sector);
+        sectors[filled..padded].fill(0);
+        self.file.write_all_at(&sectors[..padded], offset)?;
+        self.end = offset + filled as u64;
+        assert_eq!(self.end, at + bytes as u64, "the pieces have another length than the record");
+        self.tail.clear();
+        self.tail.extend_from_slice(&sectors[filled / self.sector * self.sector..filled]);
         Ok(())
     }
 }
@@ -82,14 +106,18 @@ mod tests {
     fn records_follow_each_other_whatever_their_length() {
         let directory = tempfile::tempdir().expect("a directory");
         let path = directory.path().join("file");
-        std::fs::write(&path, [0; 1 << 16]).expect("a file");
+        std::fs::write(&path, vec![0; 4 << 20]).expect("a file");
         // Nothing to test on a file system without direct I/O.
         let Some(mut direct) = DirectWriter::open(&path) else { return };
         for round in 1..=3u8 {
             let mut expected = Vec::new();
-            for length in [1, 510, 1, 511, 512, 513, 4096, 9000, 3, 1024] {
-                let record = vec![round * 16 + (expected.len() % 13) as u8; length];
-                direct.write(&record, expected.len() as u64).expect("a disk that works");
+            for length in [1, 510, 1, 511, 512, 513, 4096, 9000, 3, 1024, 5 << 19, 7, 1 << 20] {
+                let record: Vec<u8> = (0..length).map(|at| round + (at % 251) as u8).collect();
+                let (at, pauses) = (expected.len() as u64, std::cell::Cell::new(0));
+                let written =
+                    direct.write(record.chunks(700), length, at, &|| pauses.update(|it| it + 1));
+                written.expect("a disk that works");
+                assert!(pauses.get() >= (length - 1) / WRITE_BYTES_MAX, "{length} bytes at once");
                 expected.extend_from_slice(&record);
                 let found = std::fs::read(&path).expect("the file");
                 assert!(
@@ -97,7 +125,7 @@ mod tests {
                     "round {round}, up to {}",
                     expected.len()
                 );
-                assert_eq!(found.len(), 1 << 16);
+                assert_eq!(found.len(), 4 << 20);
             }
         }
     }

@@ -269,12 +269,13 @@ impl Directory {
 
     /// Records in FORMAT that a journal may hold the newest writes.
     pub fn set_journal_flag(&self) -> Result<(), StorageError> {
-        self.format.set_journal(&self.path, true)
+        self.format.set_journal(&self.path)
     }
 
-    /// Clears the journal flag in FORMAT. On failure the next start clears it.
-    pub fn clear_journal_flag(&self) {
-        if let Err(error) = self.format.set_journal(&self.path, false) {
+    /// Clears the journal's flags in FORMAT, but not that for references if the log has any. On
+    /// failure the next start clears them.
+    pub fn clear_journal_flag(&self, has_references: bool) {
+        if let Err(error) = self.format.clear_journal(&self.path, has_references) {
             tracing::warn!(%error, "cannot clear the journal flag in FORMAT; earlier releases will refuse this \
                  directory");
         }

@@ -69,10 +69,10 @@ pub fn sync_open_directory(directory: &File) -> io::Result<()> {
 
 /// Runs `sync` for all items at once, so that a slow disk delays them only once. Returns the first
 /// error, after all have ended.
-pub fn sync_concurrently<T: Sync>(
+pub fn sync_concurrently<T: Sync, E: Send>(
     items: &[T],
-    sync: impl Fn(&T) -> Result<(), StorageError> + Sync,
-) -> Result<(), StorageError> {
+    sync: impl Fn(&T) -> Result<(), E> + Sync,
+) -> Result<(), E> {
     const MAX_THREADS: usize = 8;
     let mut shares = items.chunks(items.len().div_ceil(MAX_THREADS).max(1));
     let sync_share = |share: &[T]| share.iter().try_for_each(&sync);

@@ -8,6 +8,7 @@
 //! | `N converting` | a conversion between format N and a lower one is unfinished |
 //! | `N creating` | the first Db is incomplete |
 //! | `... journal` | a journal may hold the newest writes |
+//! | `... retained` | the log may refer to frames in journals |
 //!
 //! A process writes one format for its whole life. So the conversion is complete once that process
 //! has replaced the Db, by a defragmentation or a snapshot. The file names the higher format from
@@ -29,6 +30,7 @@ struct Content {
     is_converting: bool,
     is_creating: bool,
     has_journal: bool,
+    has_references: bool,
 }
 
 impl Content {
@@ -39,7 +41,8 @@ impl Content {
             (false, true) => " journal",
             (false, false) => "",
         };
-        format!("{}{converting}{flag}\n", self.format as u32)
+        let retained = if self.has_references { " retained" } else { "" };
+        format!("{}{converting}{flag}{retained}\n", self.format as u32)
     }
 
     fn parse(text: &str) -> Option<Self> {
@@ -48,6 +51,7 @@ impl Content {
             is_converting: text.contains("converting"),
             is_creating: text.contains("creating"),
             has_journal: text.contains("journal"),
+            has_references: text.contains("retained"),
         };
         (content.text() == text).then_some(content)
     }
@@ -150,7 +154,13 @@ impl Format {
     }
 
     fn new_content(&self, is_creating: bool) -> Content {
-        Content { format: self.target, is_converting: false, is_creating, has_journal: false }
+        Content {
+            format: self.target,
+            is_converting: false,
+            is_creating,
+            has_journal: false,
+            has_references: false,
+        }
     }
 
     /// Records whether the first Db is still being created.
@@ -158,10 +168,30 @@ impl Format {
         self.update(directory, |_| self.new_content(is_creating))
     }
 
-    /// Records whether a journal may hold the newest writes. Releases without journal support
+    /// Records that a journal may hold the newest writes. Releases without journal support
     /// reject the directory meanwhile.
-    pub fn set_journal(&self, directory: &Path, has_journal: bool) -> Result<(), StorageError> {
-        self.update(directory, |now| Content { has_journal, ..now })
+    pub fn set_journal(&self, directory: &Path) -> Result<(), StorageError> {
+        self.update(directory, |now| Content { has_journal: true, ..now })
+    }
+
+    /// Records that there is no journal, and whether the log still refers to earlier ones.
+    pub fn clear_journal(
+        &self,
+        directory: &Path,
+        has_references: bool,
+    ) -> Result<(), StorageError> {
+        self.update(directory, |now| Content { has_journal: false, has_references, ..now })
+    }
+
+    /// Whether the log may refer to frames in journals.
+    pub fn has_references(&self) -> bool {
+        self.stored.lock().is_some_and(|now| now.has_references)
+    }
+
+    /// Must be called before the first frame is retained. Releases without references reject the
+    /// directory from then on.
+    pub fn set_references(&self, directory: &Path) -> Result<(), StorageError> {
+        self.update(directory, |now| Content { has_references: true, ..now })
     }
 
     /// Must be called before the first write.

@@ -1,22 +1,26 @@
 //! Write-ahead log (WAL), called the *journal*: the entries and votes acknowledged since the Db's
 //! last sync, replayed after a crash (`replay.rs`). It is stored next to the Db or in `--wal-dir`.
 //!
-//! A response waits only for an fdatasync of this small file. The file is zero-filled at creation
-//! and never grows, so a sync writes no metadata and takes about a quarter less time. The same data
-//! is inserted into the Db afterwards, off the critical path, and the Db is synced once per several
-//! hundred writes. The journal then restarts at offset 0.
+//! A response waits only for an fdatasync of this small file. The file is zero-filled at creation,
+//! so a sync writes no metadata and takes about a quarter less time. The same data is inserted into
+//! the Db afterwards, off the critical path, and the Db is synced once per several hundred writes.
+//! That ends an *epoch*, and the journal restarts at offset 0.
+//!
+//! The frames of a large batch are *retained* instead: they stay in the file, which may grow for
+//! them, and the Db gets only references (`journal/retained.rs`). Such a file cannot restart, so
+//! the next epoch takes another one (`journal/pool.rs`).
 //!
 //! It uses direct I/O where the file system supports it (`direct.rs`).
 //!
-//! Only appended entries and votes are logged; the Db is synced before any other operation. So the
-//! Db holds a prefix of the journal, and replay only adds the rest. After a crash during a large
-//! batch it may also hold all of the journal, and more entries.
+//! Only appended entries and votes are logged; the epoch ends before the log loses its newest
+//! entries. So the Db holds a prefix of the journal, and replay only adds the rest. After a batch
+//! that has bypassed the journal, the Db may also hold entries that the journal lacks.
 //!
 //! | bytes of a record | content |
 //! |---|---|
 //! | 0..4, 4..8 | crc32c of all that follows; length of the items |
 //! | 8..16 | id of the journal |
-//! | 16..24 | epoch, advanced by each sync of the Db. Only records of the Db's epoch are valid |
+//! | 16..24 | epoch. Only records of the Db's epoch are valid |
 //! | 24..32 | number of the record in its epoch |
 //! | 32..48 | commit position (term, index + 1; 0 = none) |
 //! | 48.. | items: kind, length, then a vote (1), or term, index and an entry (2) or a frame (3) |
@@ -27,19 +31,32 @@
 //! The Db's key `journal` names the file while it may hold data. So the flag need not be repeated,
 //! and startup fails if the file is missing, truncated, or older than `SYNCED` records.
 
+mod file;
+mod pool;
+mod read;
+mod retained;
+
+pub use file::{
+    DAMAGED_EXTENSION, JournalFile, JournalIds, file_name, is_same_run, keep_damaged, list,
+    remove_orphans,
+};
+pub use pool::JournalPool;
+pub use read::{JournalContents, carve, read_file, verify};
+pub use retained::{Reference, Retained};
+
 use super::LogEntry;
-use super::body::{Codec, StoredPart, decode_body};
-use super::direct::DirectWriter;
-use super::files::{LockedFile, create_durably, disable_copy_on_write, failed, sync_directory};
-use super::log::{EncodedLogFrame, decode_entries};
+use super::body::StoredPart;
+use super::direct::{DirectWriter, WRITE_BYTES_MAX};
+use super::files::{allocate, is_out_of_space};
+use super::log::{EncodedLogFrame, encode_position};
 use crate::error::StorageError;
 use crate::types::LogPosition;
-use bytes::{Buf, Bytes};
-use std::fs::{self, File, OpenOptions, TryLockError};
-use std::io::{self, ErrorKind, Read};
+use bytes::Bytes;
+use std::io::{self, ErrorKind};
 use std::os::unix::ffi::{OsStrExt, OsStringExt};
-use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt};
+use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 /// The key in the Db.
 pub const KEY: &str = "journal";
@@ -47,24 +64,18 @@ const HEADER: usize = 48;
 const VOTE: u8 = 1;
 const ENTRY: u8 = 2;
 const FRAME: u8 = 3;
-/// Not `.log`, which operators and cleanup jobs tend to delete.
-const SUFFIX: &str = ".journal";
-/// The extension of a journal that may hold acknowledged writes, but can't be replayed in full.
-pub const DAMAGED_EXTENSION: &str = "journal.damaged";
 /// Bytes of an item's kind and length, and of an entry's position.
 const ITEM: usize = 5;
 const POSITION: usize = 16;
-/// The size of the file. The Db grows about twice as fast (log and state) and is synced after at
-/// most 1.6 MB of small batches, so a larger journal would rarely be used.
-const JOURNAL_BYTES: usize = 1 << 20;
-/// What the items of one record may take.
-pub const ITEM_BYTES_MAX: usize = JOURNAL_BYTES - HEADER;
-/// The system's page size, or a divisor of it.
-const PAGE_BYTES: usize = 4096;
+/// The size of a file that has never grown. The Db grows about twice as fast (log and state) and is
+/// synced after at most 1.6 MB of small batches, so a larger journal would rarely be used.
+const JOURNAL_BYTES: u64 = 1 << 20;
+/// A start reads the whole file into memory, so even one huge batch must not grow it further.
+const GROWN_BYTES_MAX: u64 = 512 << 20;
 /// The buffer shrinks back to this size after a large batch.
 const BUFFER_BYTES: usize = 256 << 10;
 
-/// The Db's reference to its journal.
+/// The Db's *mark*, which names its journal.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct JournalRef {
     pub(super) id: u64,
@@ -78,7 +89,7 @@ impl JournalRef {
             .concat()
     }
 
-    /// Decodes the output of [`Journal::mark`] or [`CLOSED`]; `None` for other bytes.
+    /// Decodes the output of [`Self::encode`] or [`CLOSED`]; `None` for other bytes.
     pub(super) fn decode(bytes: &[u8]) -> Option<Option<Self>> {
         if bytes == CLOSED {
             return Some(None);
@@ -98,222 +109,311 @@ pub const CLOSED: &[u8] = &[];
 
 /// The open journal, owned by the writer thread.
 pub struct Journal {
-    file: LockedFile,
+    /// Each of its retained frames has a clone.
+    file: Arc<JournalFile>,
     /// Direct I/O on the same file, if supported.
     direct: Option<DirectWriter>,
-    path: PathBuf,
-    id: u64,
+    /// Where the file's blocks end.
+    allocated: u64,
     epoch: u64,
     /// Number of records in this epoch, and where the next one begins.
     records: u64,
     end: u64,
-    /// The next record, preceded by spare bytes for its header.
-    next: Vec<u8>,
+    /// The bytes of this epoch's large batches, and of the largest.
+    large_bytes: u64,
+    largest_bytes: u64,
+    next: NextRecord,
+}
+
+/// A record that is being assembled. The parts of its frames are not copied.
+struct NextRecord {
+    /// All other bytes, beginning with room for the header.
+    bytes: Vec<u8>,
+    /// Each part, with the place in `bytes` where it belongs.
+    parts: Vec<(usize, Bytes)>,
+}
+
+impl NextRecord {
+    fn len(&self) -> usize {
+        self.bytes.len() + self.parts.iter().map(|(_, part)| part.len()).sum::<usize>()
+    }
+
+    /// The record's bytes from `start` on, which must be within the header.
+    fn pieces(&self, mut start: usize) -> impl Iterator<Item = &[u8]> {
+        let rest = &self.bytes[self.parts.last().map_or(start, |(at, _)| *at)..];
+        let parts = (self.parts.iter()).flat_map(move |(at, part)| {
+            [&self.bytes[std::mem::replace(&mut start, *at)..*at], part]
+        });
+        parts.chain([rest])
+    }
 }
 
 impl Journal {
     /// Creates the file in `directory`, preallocated and durable.
     pub fn create(directory: &Path, id: u64) -> io::Result<Self> {
-        create_durably(directory)?;
-        let directory = fs::canonicalize(directory)?;
-        let path = directory.join(file_name(id));
-        let file = OpenOptions::new().create_new(true).write(true).mode(0o600).open(&path)?;
-        disable_copy_on_write(&file);
-        // The lock keeps a process that opens a copy of the Db from treating the file as orphaned.
-        let locked = || {
-            if matches!(file.try_lock(), Err(TryLockError::WouldBlock)) {
-                Err(ErrorKind::ResourceBusy.into())
-            } else {
-                Ok(())
-            }
-        };
-        // Page by page: Linux would cache one large write as a single large folio, and count all of
-        // it as written on each record.
-        let mut pages = (0..JOURNAL_BYTES as u64).step_by(PAGE_BYTES);
-        let mut fill = || pages.try_for_each(|at| file.write_all_at(&[0; PAGE_BYTES], at));
-        let filled = locked().and_then(|()| fill()).and_then(|()| file.sync_all());
-        let named = || {
-            [Some(&*directory), directory.parent()]
-                .into_iter()
-                .flatten()
-                .try_for_each(sync_directory)
-        };
-        filled.and_then(|()| named()).inspect_err(|_| remove(&path))?;
-        let direct = DirectWriter::open(&path);
+        let file = JournalFile::create(directory, id)?;
         Ok(Self {
-            file: LockedFile::new(file),
-            direct,
-            path,
-            id,
+            direct: DirectWriter::open(&file.path),
+            file: Arc::new(file),
+            allocated: JOURNAL_BYTES,
             epoch: 0,
             records: 0,
             end: 0,
-            next: vec![0; HEADER],
+            large_bytes: 0,
+            largest_bytes: 0,
+            next: NextRecord { bytes: vec![0; HEADER], parts: Vec::new() },
         })
     }
 
-    /// The file's path.
-    pub fn path(&self) -> &Path {
-        &self.path
+    /// The file that takes the records.
+    pub fn file(&self) -> &JournalFile {
+        &self.file
     }
 
-    /// Whether any record was written since the Db's last sync.
+    /// Whether this epoch has any record.
     pub fn has_records(&self) -> bool {
         self.records > 0
     }
 
+    /// The bytes of this epoch's records.
+    pub fn bytes(&self) -> u64 {
+        self.end
+    }
+
+    /// The bytes of this epoch's largest batch, if it had a large one.
+    pub fn largest_bytes(&self) -> u64 {
+        self.largest_bytes
+    }
+
+    /// Whether any frame in the file is retained, or is still being read.
+    pub fn has_references(&self) -> bool {
+        Arc::strong_count(&self.file) > 1
+    }
+
     /// The key's value to store before the next sync, which ends this epoch.
     pub fn next_mark(&self) -> Vec<u8> {
-        self.mark(self.epoch + 1)
+        self.file.mark(self.epoch + 1)
+    }
+
+    /// Like [`Self::next_mark`], if the next epoch takes another file.
+    pub fn next_mark_in(&self, successor: &JournalFile) -> Vec<u8> {
+        successor.mark(self.epoch + 1)
     }
 
     /// The key's value to store before the first record.
     pub fn first_mark(&self) -> Vec<u8> {
-        self.mark(self.epoch)
-    }
-
-    fn mark(&self, epoch: u64) -> Vec<u8> {
-        JournalRef { id: self.id, epoch, path: self.path.clone() }.encode()
+        self.file.mark(self.epoch)
     }
 
     /// Starts a new epoch. The Db must have been synced with [`Self::next_mark`].
     pub fn start_epoch(&mut self) {
+        assert!(!self.has_references(), "a journal with retained frames is to be overwritten");
         (self.epoch, self.records, self.end) = (self.epoch + 1, 0, 0);
+        (self.large_bytes, self.largest_bytes) = (0, 0);
     }
 
-    /// Whether a record with `item_bytes` of items fits in the rest of the file.
+    /// Starts a new epoch in another file, and returns the old one with the bytes of its records.
+    /// The Db must have been synced with [`Self::next_mark_in`].
+    pub fn move_to(&mut self, successor: JournalFile) -> (Arc<JournalFile>, u64) {
+        // An empty record tells an older copy of the Db, which names this file, that more has
+        // followed. Nothing else depends on it.
+        if let Err(error) = self.put_record([self.file.id, self.epoch + 1, 0], None, false, &|| ())
+        {
+            tracing::debug!(%error, "cannot mark the end of a journal");
+        }
+        self.direct = self.direct.take().and_then(|direct| direct.move_to(&successor.path));
+        self.allocated = successor.len();
+        let old = (std::mem::replace(&mut self.file, Arc::new(successor)), self.end);
+        self.start_epoch();
+        old
+    }
+
+    /// Closes the journal, and returns its file.
+    pub fn into_file(self) -> Arc<JournalFile> {
+        self.file
+    }
+
+    /// Removes a journal that was never used.
+    pub fn remove(self) {
+        Arc::into_inner(self.into_file()).expect("it has no retained frame").remove();
+    }
+
+    /// Whether a record with `item_bytes` of items fits without growth.
     pub fn fits(&self, item_bytes: usize) -> bool {
-        self.end + (HEADER + item_bytes) as u64 <= JOURNAL_BYTES as u64
+        self.end + (HEADER + item_bytes) as u64 <= JOURNAL_BYTES
+    }
+
+    /// Gets the blocks for a record that does not fit; false if there are none.
+    pub fn grow_for(&mut self, item_bytes: usize) -> bool {
+        let needed = self.end + (HEADER + item_bytes) as u64;
+        if needed > GROWN_BYTES_MAX {
+            return false;
+        }
+        if needed > self.allocated {
+            let end = needed.next_multiple_of(JOURNAL_BYTES);
+            let bytes = end - self.allocated;
+            // On a file system without preallocation, the free space must do.
+            if !self.file.has_space_for(bytes)
+                || allocate(&self.file.file, self.allocated, bytes)
+                    .is_err_and(|error| is_out_of_space(&error))
+            {
+                return false;
+            }
+            self.allocated = end;
+        }
+        true
+    }
+
+    /// The bytes by which the file has grown, if it holds no record.
+    pub fn surplus_bytes(&self) -> u64 {
+        if self.has_records() { 0 } else { self.allocated.saturating_sub(JOURNAL_BYTES) }
+    }
+
+    /// Frees the [`Self::surplus_bytes`].
+    pub fn shrink(&mut self) {
+        if self.surplus_bytes() > 0 {
+            self.file.shrink_to(JOURNAL_BYTES);
+            self.allocated = JOURNAL_BYTES;
+        }
+    }
+
+    /// Counts a large batch that was written.
+    pub fn count_large(&mut self, bytes: u64) {
+        self.large_bytes += bytes;
+        self.largest_bytes = self.largest_bytes.max(bytes);
+    }
+
+    /// Whether large batches would be at least `bytes_min` and half of this epoch, after one more
+    /// record with these bytes of large and of small batches.
+    pub fn is_mostly_large(&self, large: u64, small: u64, bytes_min: u64) -> bool {
+        self.large_bytes + large >= bytes_min.max((self.end + large + small) / 2)
     }
 
     /// Adds a vote to the next record.
     pub fn add_vote(&mut self, vote: &[u8]) {
-        self.begin_item(VOTE, vote.len());
-        self.next.extend_from_slice(vote);
+        self.next.bytes.extend_from_slice(&item_head(VOTE, vote.len()));
+        self.next.bytes.extend_from_slice(vote);
     }
 
     /// Adds entries to the next record.
     pub fn add_entries(&mut self, entries: &[LogEntry]) {
         for LogEntry { position, body } in entries {
-            self.begin_item(ENTRY, body.len());
-            self.add_position(*position);
-            self.next.extend_from_slice(body);
+            self.next.bytes.extend_from_slice(&item_head(ENTRY, body.len()));
+            self.next.bytes.extend_from_slice(&encode_position(*position));
+            self.next.bytes.extend_from_slice(body);
         }
     }
 
     /// Adds a frame of entries to the next record.
     pub fn add_frame(&mut self, frame: &EncodedLogFrame) {
-        self.begin_item(FRAME, frame_bytes(frame) - ITEM - POSITION);
-        self.add_position(frame.first);
-        for StoredPart { codec, bytes } in &frame.parts {
-            self.begin_item(codec.number(), bytes.len());
-            self.next.extend_from_slice(bytes);
+        self.next.bytes.extend_from_slice(&frame_head(frame));
+        for part in &frame.parts {
+            self.next.bytes.extend_from_slice(&part_head(part));
+            self.next.parts.push((self.next.bytes.len(), part.bytes.clone()));
         }
     }
 
-    fn begin_item(&mut self, kind: u8, length: usize) {
-        self.next.push(kind);
-        let length = u32::try_from(length).expect("an entry is far below 4 GiB");
-        self.next.extend_from_slice(&length.to_le_bytes());
-    }
-
-    fn add_position(&mut self, position: LogPosition) {
-        self.next.extend_from_slice(&position.term.to_le_bytes());
-        self.next.extend_from_slice(&position.index.to_le_bytes());
+    /// Gives these frames their references. They are the first items of the durable record that
+    /// begins at `record_offset`.
+    pub fn retain(&self, record_offset: u64, frames: &mut [EncodedLogFrame]) {
+        let mut offset = record_offset + HEADER as u64;
+        for frame in frames {
+            let add = |sum, part: &StoredPart| {
+                crc32c::crc32c_append(crc32c::crc32c_append(sum, &part_head(part)), &part.bytes)
+            };
+            let checksum = frame.parts.iter().fold(crc32c::crc32c(&frame_head(frame)), add);
+            let bytes = frame_bytes(frame) as u64;
+            let reference = Reference { journal: self.file.id, offset, bytes, checksum };
+            frame.retained = Some(Arc::new(Retained { file: Arc::clone(&self.file), reference }));
+            offset += bytes;
+        }
+        assert!(offset <= self.end, "a reference ends at {offset}, the journal at {}", self.end);
     }
 
     /// Whether anything was added to the next record.
     pub fn has_next(&self) -> bool {
-        self.next.len() > HEADER
+        self.next.bytes.len() > HEADER
     }
 
-    /// Makes the next record durable.
+    /// Makes the next record durable. It calls `progress` whenever the disk has taken a part of a
+    /// large one, so that a disk with little bandwidth does not count as hung.
     pub fn write(
         &mut self,
         committed: Option<LogPosition>,
         without_sync: bool,
+        progress: &dyn Fn(),
     ) -> io::Result<RecordId> {
-        let items = u32::try_from(self.next.len() - HEADER).map_err(|_| ErrorKind::FileTooLarge)?;
-        let (term, index) = committed.map_or((0, 0), |at| (at.term, at.index + 1));
-        self.next[4..8].copy_from_slice(&items.to_le_bytes());
-        let record = [self.id, self.epoch, self.records];
-        for (at, number) in record.into_iter().chain([term, index]).enumerate() {
-            self.next[8 + at * 8..16 + at * 8].copy_from_slice(&number.to_le_bytes());
-        }
-        let checksum = crc32c::crc32c(&self.next[4..]);
-        self.next[..4].copy_from_slice(&checksum.to_le_bytes());
-        match &mut self.direct {
+        let record = [self.file.id, self.epoch, self.records];
+        if without_sync {
             // Do not wait for the disk.
-            _ if without_sync => self.file.write_all_at(&self.next, self.end)?,
-            Some(direct) => {
-                direct.write(&self.next, self.end)?;
-                direct.sync()?;
-            }
-            None => {
-                self.file.write_all_at(&self.next, self.end)?;
-                self.file.sync_data()?;
-            }
+            self.direct = None;
         }
-        self.end += self.next.len() as u64;
+        self.end += self.put_record(record, committed, !without_sync, progress)?;
         self.records += 1;
-        self.next.truncate(HEADER);
-        self.next.shrink_to(BUFFER_BYTES);
+        self.next.bytes.truncate(HEADER);
+        self.next.bytes.shrink_to(BUFFER_BYTES);
+        self.next.parts.clear();
         Ok(record)
     }
 
-    /// Whether the file was unlinked, and would vanish with this process.
-    pub fn is_lost(&self) -> bool {
-        self.file.metadata().is_ok_and(|file| file.nlink() == 0)
-    }
-
-    /// If the file is lost, creates a replacement in the same directory.
-    pub fn lost(&self) -> Option<io::Result<Self>> {
-        self.is_lost().then(|| {
-            Self::create(self.path.parent().unwrap_or(Path::new(".")), self.id.wrapping_add(1))
-        })
-    }
-
-    /// Removes the file. The Db must not reference it.
-    pub fn remove(self) {
-        let Self { file, direct, path, .. } = self;
-        // Some file systems cannot remove an open file.
-        drop((file, direct));
-        if path.exists() {
-            remove(&path);
+    /// Writes the next record at the end, and returns its length.
+    fn put_record(
+        &mut self,
+        record: RecordId,
+        committed: Option<LogPosition>,
+        syncs: bool,
+        progress: &dyn Fn(),
+    ) -> io::Result<u64> {
+        let length = self.next.len();
+        let items = u32::try_from(length - HEADER).map_err(|_| ErrorKind::FileTooLarge)?;
+        let (term, index) = committed.map_or((0, 0), |at| (at.term, at.index + 1));
+        self.next.bytes[4..8].copy_from_slice(&items.to_le_bytes());
+        for (at, number) in record.into_iter().chain([term, index]).enumerate() {
+            self.next.bytes[8 + at * 8..16 + at * 8].copy_from_slice(&number.to_le_bytes());
         }
+        let checksum = self.next.pieces(4).fold(0, crc32c::crc32c_append);
+        self.next.bytes[..4].copy_from_slice(&checksum.to_le_bytes());
+        if let Some(direct) = &mut self.direct {
+            direct.write(self.next.pieces(0), length, self.end, progress)?;
+        } else {
+            let (mut at, mut written_back) = (self.end, self.end);
+            for piece in self.next.pieces(0) {
+                if syncs && at - written_back >= WRITE_BYTES_MAX as u64 {
+                    rusd_sys::system().write_back(&self.file.file)?;
+                    written_back = at;
+                    progress();
+                }
+                self.file.file.write_all_at(piece, at)?;
+                at += piece.len() as u64;
+            }
+        }
+        if syncs {
+            self.direct.as_ref().map_or_else(|| self.file.file.sync_data(), DirectWriter::sync)?;
+        }
+        Ok(length as u64)
     }
 }
 
-/// Removes orphaned journals next to the Db, left by an interrupted startup. The directory is
-/// locked, so they cannot belong to another process.
-pub fn remove_orphans(directory: &Path) {
-    for path in list(directory) {
-        remove(&path);
+impl JournalFile {
+    fn mark(&self, epoch: u64) -> Vec<u8> {
+        JournalRef { id: self.id, epoch, path: self.path.clone() }.encode()
     }
 }
 
-/// Renames the journals next to the Db, so that no start takes them for orphans.
-pub fn keep_damaged(directory: &Path) -> Result<(), StorageError> {
-    for path in list(directory) {
-        let kept = path.with_extension(DAMAGED_EXTENSION);
-        fs::rename(&path, &kept).map_err(failed("rename", &path))?;
-        tracing::warn!(path = %kept.display(), "kept the journal; it may hold acknowledged writes");
-    }
-    sync_directory(directory).map_err(failed("sync", directory))
+fn item_head(kind: u8, length: usize) -> [u8; ITEM] {
+    let [a, b, c, d] = u32::try_from(length).expect("an entry is far below 4 GiB").to_le_bytes();
+    [kind, a, b, c, d]
 }
 
-pub fn file_name(id: u64) -> String {
-    format!("rusd-{id:016x}{SUFFIX}")
+fn frame_head(frame: &EncodedLogFrame) -> [u8; ITEM + POSITION] {
+    let mut head = [0; ITEM + POSITION];
+    head[..ITEM].copy_from_slice(&item_head(FRAME, frame_bytes(frame) - ITEM - POSITION));
+    head[ITEM..].copy_from_slice(&encode_position(frame.first));
+    head
 }
 
-/// The journals in a directory.
-pub fn list(directory: &Path) -> Vec<PathBuf> {
-    let entries = fs::read_dir(directory).into_iter().flatten().flatten();
-    let is_journal = |name: &std::ffi::OsStr| {
-        let id = name.to_str().and_then(|name| name.strip_prefix("rusd-")?.strip_suffix(SUFFIX));
-        id.is_some_and(|id| id.len() == 16 && id.bytes().all(|byte| byte.is_ascii_hexdigit()))
-    };
-    entries.filter(|entry| is_journal(&entry.file_name())).map(|entry| entry.path()).collect()
+fn part_head(part: &StoredPart) -> [u8; ITEM] {
+    item_head(part.codec.number(), part.bytes.len())
 }
 
 /// Size of a vote in a record.
@@ -331,205 +431,10 @@ pub fn frame_bytes(frame: &EncodedLogFrame) -> usize {
     ITEM + POSITION + frame.parts.iter().map(|part| ITEM + part.bytes.len()).sum::<usize>()
 }
 
-/// Removes an obsolete journal file. A failure is only logged.
-pub fn remove(path: &Path) {
-    if let Err(error) = fs::remove_file(path) {
-        tracing::warn!(path = %path.display(), %error, "cannot remove an obsolete journal");
-    }
-}
-
-/// The contents of a journal.
-#[derive(Debug, Default, PartialEq, Eq)]
-pub struct JournalContents {
-    records: u64,
-    pub(super) vote: Option<Bytes>,
-    pub(super) entries: Vec<LogEntry>,
-    pub(super) committed: Option<LogPosition>,
-    /// Why acknowledged records are missing, if any are.
-    pub(super) lost: Option<String>,
-}
-
-/// The five integers of a record's header, and its items.
-type RawRecord = ([u64; 5], Bytes);
-
-/// Returns the record that begins at `at`, if one does.
-fn record_at(file: &Bytes, at: usize) -> Option<RawRecord> {
-    let header = file.get(at..at + HEADER)?;
-    let length = u32::from_le_bytes(header[4..8].try_into().expect("four bytes")) as usize;
-    let end = (at + HEADER).checked_add(length).filter(|end| *end <= file.len())?;
-    let checksum = crc32c::crc32c(&file[at + 4..end]);
-    let number =
-        |from: usize| u64::from_le_bytes(header[from..from + 8].try_into().expect("eight bytes"));
-    (header[..4] == checksum.to_le_bytes())
-        .then(|| ([8, 16, 24, 32, 40].map(number), file.slice(at + HEADER..end)))
-}
-
-/// Reads the records of an epoch, and returns them with their end offset. The first incomplete
-/// record is a torn write and was never acknowledged, since the next starts only once it is
-/// durable. So if a later one exists, this one is corrupt or the Db was rolled back.
-fn read(file: &Bytes, id: u64, epoch: u64) -> (JournalContents, usize) {
-    let (mut at, mut found) = (0, JournalContents::default());
-    while let Some(([journal_id, record_epoch, number, term, next], items)) = record_at(file, at) {
-        if (journal_id, record_epoch, number) != (id, epoch, found.records) || !found.take(&items) {
-            break;
-        }
-        at += HEADER + items.len();
-        found.records += 1;
-        let committed = next.checked_sub(1).map(|index| LogPosition { term, index });
-        found.committed = found.committed.max(committed);
-    }
-    (found, at)
-}
-
-/// The entries in all intact records of the newest epoch, and the last of those records.
-pub fn carve(file: &Bytes) -> (Vec<LogEntry>, Option<RecordId>) {
-    let mut records = std::collections::BTreeMap::new();
-    let mut at = 0;
-    while let Some(header) = file.get(at..at + HEADER) {
-        // An epoch has far fewer than 2^16 records. This spares most bytes a checksum.
-        let is_plausible = header[26..32] == [0; 6] && header[8..16] != [0; 8];
-        let found = is_plausible.then(|| record_at(file, at)).flatten();
-        at += found.as_ref().map_or(1, |(_, items)| HEADER + items.len());
-        records.extend(found.map(|([id, epoch, number, ..], items)| ([id, epoch, number], items)));
-    }
-    let last = records.keys().next_back().copied();
-    let [id, epoch, _] = last.unwrap_or_default();
-    let mut contents = JournalContents::default();
-    for (_, items) in records.range([id, epoch, 0]..) {
-        contents.take(items);
-    }
-    (contents.entries, last)
-}
-
-/// Whether the file has a newer record at or after offset `end`.
-fn has_later_records(file: &Bytes, end: usize, [id, epoch, records]: RecordId) -> bool {
-    let (bytes, name) = (&file[..], id.to_le_bytes());
-    // The journal id is at offset 8 of each record.
-    let ids = (end + 8..bytes.len())
-        .filter(|at| bytes[*at] == name[0] && bytes[*at..].starts_with(&name));
-    ids.filter_map(|at| record_at(file, at - 8))
-        .any(|([_, record_epoch, number, ..], _)| (record_epoch, number) >= (epoch, records))
-}
-
-impl JournalContents {
-    /// Decodes a record's items. Returns false if they are malformed.
-    fn take(&mut self, items: &Bytes) -> bool {
-        let mut at = 0;
-        while at < items.len() {
-            let Some(head) = items.get(at..at + ITEM) else { return false };
-            let length = u32::from_le_bytes(head[1..].try_into().expect("four bytes")) as usize;
-            let (kind, begin) = (head[0], at + ITEM);
-            let begin = if kind == VOTE { begin } else { begin + POSITION };
-            if items.len() < begin + length {
-                return false;
-            }
-            // Copied, so that a small vote does not keep the whole buffer alive.
-            let body = Bytes::copy_from_slice(&items[begin..begin + length]);
-            let number = |from: usize| {
-                u64::from_le_bytes(items[from..from + 8].try_into().expect("eight bytes"))
-            };
-            match kind {
-                VOTE => self.vote = Some(body),
-                ENTRY => self.entries.push(LogEntry {
-                    position: LogPosition { term: number(at + 5), index: number(at + 13) },
-                    body,
-                }),
-                FRAME => match decode_frame(number(at + 13), body) {
-                    Some(entries) => self.entries.extend(entries),
-                    None => return false,
-                },
-                _ => return false,
-            }
-            at = begin + length;
-        }
-        true
-    }
-}
-
-/// The entries of a frame item, of which the first has index `first`; `None` if it is malformed.
-fn decode_frame(first: u64, mut item: Bytes) -> Option<Vec<LogEntry>> {
-    let mut parts = Vec::new();
-    while !item.is_empty() {
-        let codec = Codec::from_number(item.try_get_u8().ok()?)?;
-        let length = item.try_get_u32_le().ok()? as usize;
-        parts.push(StoredPart {
-            codec,
-            bytes: (length <= item.len()).then(|| item.split_to(length))?,
-        });
-    }
-    decode_entries(first, &decode_body(parts)?)
-}
-
 /// Decodes the Db's key, which references the previous run's journal, if any.
 pub fn decode_key(
     key: Option<Vec<u8>>,
     damaged: impl FnOnce() -> StorageError,
 ) -> Result<Option<JournalRef>, StorageError> {
     key.map_or(Ok(None), |bytes| JournalRef::decode(&bytes).ok_or_else(damaged))
-}
-
-/// Whether the file predates the given record. Since that was written, the file has started with a
-/// record of the same or a later epoch.
-fn predates(file: &Bytes, [id, epoch, _]: RecordId) -> bool {
-    match record_at(file, 0) {
-        Some(([journal_id, record_epoch, ..], _)) => journal_id != id || record_epoch < epoch,
-        None => file.iter().all(|byte| *byte == 0),
-    }
-}
-
-/// Whether a journal in use holds all records up to `last_durable`. Later ones may be half written.
-pub fn is_intact(file: &Bytes, mark: &JournalRef, last_durable: Option<RecordId>) -> bool {
-    let has_records = |last @ [id, epoch, number]: RecordId| {
-        id != mark.id
-            || !predates(file, last)
-                && (epoch != mark.epoch || number < read(file, id, epoch).0.records)
-    };
-    file.len() >= JOURNAL_BYTES && last_durable.is_none_or(has_records)
-}
-
-/// Reads the previous run's journal at `path` and checks that it is complete.
-pub fn read_file(
-    path: &Path,
-    mark: &JournalRef,
-    last_durable: Option<RecordId>,
-    without_sync: bool,
-) -> Result<JournalContents, StorageError> {
-    let opened = File::open(path).and_then(|file| match file.try_lock_shared() {
-        Err(TryLockError::WouldBlock) => Err(ErrorKind::ResourceBusy.into()),
-        _ => Ok(file),
-    });
-    let file = match opened {
-        Ok(file) => file,
-        Err(error) if error.kind() == ErrorKind::NotFound => {
-            return Ok(JournalContents {
-                lost: Some(error.to_string()),
-                ..JournalContents::default()
-            });
-        }
-        // In use by another process, or not accessible.
-        Err(error) => return Err(failed("read the journal", path)(error)),
-    };
-    let mut bytes = Vec::new();
-    // On a read error, keep what precedes the bad sector.
-    let failure = file.take(JOURNAL_BYTES as u64).read_to_end(&mut bytes).err();
-    let bytes = Bytes::from(bytes);
-    let (mut found, end) = read(&bytes, mark.id, mark.epoch);
-    let had_more = last_durable.is_some_and(|[id, epoch, number]| {
-        (id, epoch) == (mark.id, mark.epoch) && number >= found.records
-    });
-    // Without syncs, writes may reach the disk out of order.
-    if had_more
-        || !without_sync && has_later_records(&bytes, end, [mark.id, mark.epoch, found.records])
-    {
-        found.lost = Some(format!("{} records can be read, and there were more", found.records));
-    } else if let Some(error) = failure {
-        found.lost = Some(error.to_string());
-    } else if bytes.len() < JOURNAL_BYTES {
-        found.lost = Some(format!("it has {} of its {JOURNAL_BYTES} bytes", bytes.len()));
-    } else if last_durable
-        .is_some_and(|last_durable| last_durable[0] == mark.id && predates(&bytes, last_durable))
-    {
-        found.lost = Some("it is an older copy".into());
-    }
-    Ok(found)
 }

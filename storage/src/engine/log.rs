@@ -5,11 +5,13 @@
 //! frame is stored alone, as a run of frames.
 
 use super::body::{StoredPart, encode_body};
+use super::journal::Retained;
 use super::{FRAME_BYTES_MAX, LogEntry};
 use crate::types::LogPosition;
 use bytes::Bytes;
 use std::collections::VecDeque;
 use std::ops::Deref;
+use std::sync::Arc;
 
 /// Bytes of term and length that are stored before each entry.
 pub const ENTRY_OVERHEAD: usize = 12;
@@ -27,6 +29,14 @@ pub struct LogFrame {
     pub slots: Vec<u32>,
     /// Stored bytes of all its parts.
     pub bytes: u64,
+    /// Where they are, if the slot has only a reference.
+    pub retained: Option<Arc<Retained>>,
+}
+
+impl LogFrame {
+    fn retained_bytes(&self) -> u64 {
+        if self.retained.is_some() { self.bytes } else { 0 }
+    }
 }
 
 /// A log frame that is ready to be written.
@@ -39,6 +49,8 @@ pub struct EncodedLogFrame {
     pub plain_bytes: usize,
     /// The body.
     pub parts: Vec<StoredPart>,
+    /// Where the body is, if it stays in the journal. The parts are not needed then.
+    pub retained: Option<Arc<Retained>>,
 }
 
 /// Collects consecutive entries into one frame.
@@ -77,7 +89,7 @@ impl LogFrameBuilder {
         let (first, last) = self.span.take()?;
         let body = Bytes::from(std::mem::take(&mut self.body));
         let parts = encode_body(&body, may_compress);
-        Some(EncodedLogFrame { first, last, plain_bytes: body.len(), parts })
+        Some(EncodedLogFrame { first, last, plain_bytes: body.len(), parts, retained: None })
     }
 }
 
@@ -86,11 +98,16 @@ impl LogFrameBuilder {
 pub struct LogFrames {
     list: VecDeque<LogFrame>,
     bytes: u64,
+    retained_bytes: u64,
 }
 
 impl From<VecDeque<LogFrame>> for LogFrames {
     fn from(list: VecDeque<LogFrame>) -> Self {
-        Self { bytes: list.iter().map(|frame| frame.bytes).sum(), list }
+        Self {
+            bytes: list.iter().map(|frame| frame.bytes).sum(),
+            retained_bytes: list.iter().map(LogFrame::retained_bytes).sum(),
+            list,
+        }
     }
 }
 
@@ -108,36 +125,61 @@ impl LogFrames {
         self.bytes
     }
 
+    /// The part of [`Self::bytes`] that is in journals.
+    pub fn retained_bytes(&self) -> u64 {
+        self.retained_bytes
+    }
+
+    /// The retained frames of one journal, from the first that has entry `index` or a later one.
+    pub fn next_retained(&self, index: u64) -> Vec<LogFrame> {
+        if self.retained_bytes == 0 {
+            return Vec::new();
+        }
+        let journal = |frame: &&LogFrame| frame.retained.as_ref().map(|it| it.file.id);
+        let start = self.list.partition_point(|frame| frame.last.index < index);
+        let mut frames = self.list.range(start..).filter(|it| it.retained.is_some()).peekable();
+        let first = frames.peek().and_then(journal);
+        frames.take_while(|frame| journal(frame) == first).cloned().collect()
+    }
+
+    fn count(&mut self, frame: &LogFrame) {
+        self.bytes += frame.bytes;
+        self.retained_bytes += frame.retained_bytes();
+    }
+
+    fn uncount(&mut self, frame: LogFrame) -> LogFrame {
+        self.bytes -= frame.bytes;
+        self.retained_bytes -= frame.retained_bytes();
+        frame
+    }
+
     /// Adds newer frames, and leaves none in `newer`.
     pub fn append(&mut self, newer: &mut VecDeque<LogFrame>) {
-        self.bytes += newer.iter().map(|frame| frame.bytes).sum::<u64>();
         for frame in newer.drain(..) {
             let last = self.list.back().map(|last| last.last.index);
             assert!(last < Some(frame.first.index), "{frame:?} follows entry {last:?}");
+            self.count(&frame);
             self.list.push_back(frame);
         }
     }
 
     /// Removes and returns the oldest frame.
     pub fn pop_front(&mut self) -> Option<LogFrame> {
-        let frame = self.list.pop_front()?;
-        self.bytes -= frame.bytes;
-        Some(frame)
+        self.list.pop_front().map(|frame| self.uncount(frame))
     }
 
     /// Removes and returns the newest frame.
     pub fn pop_back(&mut self) -> Option<LogFrame> {
-        let frame = self.list.pop_back()?;
-        self.bytes -= frame.bytes;
-        Some(frame)
+        self.list.pop_back().map(|frame| self.uncount(frame))
     }
 
-    /// Replaces the newest frame.
-    pub fn replace_back(&mut self, frame: LogFrame) {
-        if self.pop_back().is_some() {
-            self.bytes += frame.bytes;
-            self.list.push_back(frame);
-        }
+    /// Replaces the frame that has the same id and the same first entry.
+    pub fn replace(&mut self, frame: LogFrame) {
+        let at = self.list.partition_point(|listed| listed.first.index < frame.first.index);
+        assert_eq!(self.list[at].id, frame.id, "another frame has entry {:?}", frame.first);
+        self.count(&frame);
+        let old = std::mem::replace(&mut self.list[at], frame);
+        self.uncount(old);
     }
 }
 
@@ -306,6 +348,24 @@ pub fn decode_entries(first: u64, body: &Bytes) -> Option<Vec<LogEntry>> {
         index = index.checked_add(1)?;
     }
     Some(entries)
+}
+
+/// Encodes a log position as the floor key and the journal store it.
+pub fn encode_position(position: LogPosition) -> [u8; 16] {
+    let mut bytes = [0; 16];
+    bytes[..8].copy_from_slice(&position.term.to_le_bytes());
+    bytes[8..].copy_from_slice(&position.index.to_le_bytes());
+    bytes
+}
+
+/// Decodes what `encode_position` made.
+pub fn decode_position(bytes: &[u8]) -> Option<LogPosition> {
+    let bytes: &[u8; 16] = bytes.try_into().ok()?;
+    let (term, index) = bytes.split_at(8);
+    Some(LogPosition {
+        term: u64::from_le_bytes(term.try_into().ok()?),
+        index: u64::from_le_bytes(index.try_into().ok()?),
+    })
 }
 
 #[cfg(test)]

@@ -1,7 +1,8 @@
 //! The storage engine, and the only module that uses sled. It keeps two things:
 //!
 //! - The Raft log is in one Db (sled database), with a journal in front of it. A tree of the Db is
-//!   a *ring* of reusable *slots* (keys), and each slot holds one checksummed *frame*.
+//!   a *ring* of reusable *slots* (keys), and each slot holds one checksummed *frame*, or a
+//!   reference to a frame in the journal.
 //! - The state is a sequence of frames in *segment* files, which a manifest in the Db lists. The
 //!   older formats 1 and 2 keep these frames in a second ring instead.
 //!
@@ -10,7 +11,7 @@
 //! | topic | module | purpose |
 //! |---|---|---|
 //! | writing | `queue`, `writer` | group commit: many producers, one thread that syncs |
-//! | | `journal`, `direct` | the write-ahead log (WAL) |
+//! | | `journal`, `direct` | the write-ahead log (WAL), in which large entries stay |
 //! | | `disk`, `segments` | the Db and its durability rules; the segment files |
 //! | | `db_writer`, `incoming` | writes in any format; a Db that is being filled |
 //! | | `checkpoint` | background syncs of the watermark file `SYNCED` |
@@ -78,6 +79,7 @@ pub use metrics::EngineMetrics;
 pub use options::{Compression, Faults, Options, StorageFormat};
 pub use packed::PackedBody;
 pub use reclaim::ShrinkFrame;
+pub(crate) use replay::WAL_DIR_FILE;
 pub use sections::{Cut, FindCuts};
 pub(crate) use segments::IndexedFrame;
 pub use segments::correct_flipped_bits;
@@ -158,6 +160,8 @@ struct Shared {
     cleaning: Mutex<()>,
     /// Unused bytes in sled's file after the last copy, whether it succeeded or not.
     unreclaimed_bytes: AtomicU64,
+    journal_ids: journal::JournalIds,
+    journal_usage: writer::JournalUsage,
 }
 
 impl Shared {
@@ -253,9 +257,15 @@ impl Engine {
     /// Queues consecutive entries. They are readable at once; `done` is called when
     /// they are on disk.
     pub fn append(&self, entries: Vec<LogEntry>, done: Completion) {
-        let job = self.shared().next_job.fetch_add(1, Ordering::Relaxed);
-        self.shared().log.lock().extend(&entries, job, self.shared().options.tail_bytes_max);
+        let job = self.extend_log(&entries);
         self.push(Job::Append(entries, job, done));
+    }
+
+    /// Makes entries readable, and returns the number of the job that must write them.
+    fn extend_log(&self, entries: &[LogEntry]) -> u64 {
+        let job = self.shared().next_job.fetch_add(1, Ordering::Relaxed);
+        self.shared().log.lock().extend(entries, job, self.shared().options.tail_bytes_max);
+        job
     }
 
     /// Reads entries of [first, end): at least one if the log has `first`, then up to `bytes_max`.
@@ -346,8 +356,18 @@ impl Engine {
     /// Removes all entries up to `upto`, which may lie beyond the last one. If state frames don't
     /// cover `upto` yet, this is a bug that takes the store out of service.
     pub fn purge(&self, upto: LogPosition, done: Completion) {
+        let mut log = self.shared().log.lock();
+        let leaves_entries = log.end_index() > upto.index.saturating_add(1);
+        log.purge(upto);
+        drop(log);
+        let job = if leaves_entries { Job::Purge } else { Job::UrgentPurge };
+        self.push(job(upto, done));
+    }
+
+    /// Like [`Self::purge`], which may wait for later appends, for a caller that holds others up.
+    pub(crate) fn purge_at_once(&self, upto: LogPosition, done: Completion) {
         self.shared().log.lock().purge(upto);
-        self.push(Job::Purge(upto, done));
+        self.push(Job::UrgentPurge(upto, done));
     }
 
     /// Saves the vote; `done` is called when it is on disk.
@@ -485,7 +505,9 @@ impl Engine {
         let disk = Arc::clone(&self.shared().disk.read());
         Usage {
             frame_bytes: self.shared().frame_bytes.load(Ordering::Relaxed),
-            file_bytes: disk.file_bytes() + disk.segments().map_or(0, |all| all.file_bytes()),
+            file_bytes: disk.file_bytes()
+                + disk.segments().map_or(0, |all| all.file_bytes())
+                + self.shared().journal_usage.retained_bytes.load(Ordering::Relaxed),
         }
     }
 
@@ -493,7 +515,7 @@ impl Engine {
     pub fn db_usage(&self) -> Usage {
         let disk = Arc::clone(&self.shared().disk.read());
         Usage {
-            frame_bytes: self.log_bytes() + self.shared().copied_bytes(&disk),
+            frame_bytes: self.db_log_bytes() + self.shared().copied_bytes(&disk),
             file_bytes: disk.file_bytes(),
         }
     }
@@ -605,9 +627,14 @@ impl Engine {
         self.push(Job::Switch(Box::new(incoming), SwitchPositions { applied, floor }, done));
     }
 
-    /// Stored bytes of log frames: what a purge can free.
+    /// Stored bytes of the log: what a purge can free. A journal with retained frames counts whole.
     pub fn log_bytes(&self) -> u64 {
-        self.shared().log.lock().frames.bytes()
+        self.db_log_bytes() + self.shared().journal_usage.retained_bytes.load(Ordering::Relaxed)
+    }
+
+    fn db_log_bytes(&self) -> u64 {
+        let log = self.shared().log.lock();
+        log.frames.bytes() - log.frames.retained_bytes()
     }
 
     /// Whether [`Self::log_bytes`] still counts frames whose purge is queued. A frame that ends at
@@ -669,6 +696,9 @@ impl Engine {
         }
         let disk = Arc::clone(&shared.disk.read());
         shared.fill_headroom(&disk);
+        if self.is_tight() && shared.journal_usage.surplus_bytes.swap(0, Ordering::Relaxed) > 0 {
+            self.sync(Box::new(drop));
+        }
     }
 
     /// The storage format that a binary must know to open the directory now.

@@ -8,6 +8,7 @@
 //! | run without its last parts | interrupted write or free | wiped |
 //! | less data than `SYNCED` records | truncated or altered file | rejected |
 //! | run missing an earlier part, bad checksum, gap, overlap | corruption | rejected |
+//! | a log frame's reference, and its complete copy | interrupted before the marker | wiped |
 //! | state frame replaced by a complete frame | GC interrupted before the markers | wiped |
 
 use super::blocks::BlockMap;
@@ -18,15 +19,15 @@ use super::disk::{Disk, RingName, ScannedFrame, Slots};
 use super::frame::Header;
 use super::headroom::DiskWatch;
 use super::incoming::IncomingDb;
-use super::journal;
+use super::journal::{self, Reference};
 use super::location::{FrameLocation, FrameLocations};
-use super::log::{LogFrame, LogView};
+use super::log::{LogFrame, LogView, decode_position};
 use super::options::StorageFormat;
 use super::queue::Queue;
-use super::replay::replay;
+use super::replay::{EarlierJournals, LogRepair};
 use super::segments::{self, FoundFrame, IndexedFrame, Segments};
 use super::start::VerifiedStore;
-use super::writer::{Writer, decode_position};
+use super::writer::Writer;
 use super::{Engine, FrameId, Inner, Options, Recovered, RecoveryEvent, Shared, StateFrame};
 use crate::error::StorageError;
 use crate::progress::ProgressTracker;
@@ -61,11 +62,38 @@ impl Run {
 }
 
 /// All frames of one ring by id.
+#[derive(Default)]
 struct Ring {
     runs: BTreeMap<u64, Run>,
+    /// The references to frames in journals. They join `runs` once the ring is repaired.
+    references: BTreeMap<u64, (Run, Reference)>,
     slots: Slots,
     /// Highest id seen, including freed frames, since ids are never reused.
     max_id: u64,
+}
+
+impl Ring {
+    /// Wipes the references whose frames have a complete copy, and returns the others by frame id.
+    fn settle_references(&mut self, wiped: &mut Vec<(RingName, u32)>) -> BTreeMap<u64, Reference> {
+        let mut references = BTreeMap::new();
+        for (id, (run, reference)) in std::mem::take(&mut self.references) {
+            if self.runs.contains_key(&id) {
+                wipe_log_slots(&run.slots(), &mut self.slots, wiped);
+            } else {
+                self.runs.insert(id, run);
+                references.insert(id, reference);
+            }
+        }
+        references
+    }
+}
+
+/// Frees a log frame from its last part backwards, as the writer does.
+fn wipe_log_slots(frame: &[u32], slots: &mut Slots, wiped: &mut Vec<(RingName, u32)>) {
+    for slot in frame.iter().rev() {
+        wiped.push((RingName::Log, *slot));
+        slots.release(*slot);
+    }
 }
 
 impl Engine {
@@ -157,7 +185,7 @@ fn verify(
     let segments = disk.get_meta(segments::KEY)?;
     let floor = floor_of(&disk)?;
     let vote = disk.get_meta("vote")?.map(Bytes::from);
-    let journal = journal::decode_key(disk.get_meta(journal::KEY)?, || {
+    let mark = journal::decode_key(disk.get_meta(journal::KEY)?, || {
         damaged(&disk, "journal key", "it can't be decoded")
     })?;
     let mut log = load(&disk, RingName::Log, floor, &progress, &mut |_, _, _| Ok(()))?;
@@ -179,8 +207,9 @@ fn verify(
     directory.format().verify(path, segments.is_some() || disk.segments().is_some())?;
     let synced = disk.synced();
     progress.begin("checking the data", 0, 0);
-    let (wiped, any_replaced) = plan_repair(&disk, &mut log, &mut state)?;
-    let recovered_log = recover_log(&disk, &mut log, floor)?;
+    let (mut wiped, any_replaced) = plan_repair(&disk, &mut log, &mut state)?;
+    let references = log.settle_references(&mut wiped);
+    let mut recovered_log = recover_log(&disk, &mut log, floor)?;
     next_id.fetch_max(log.max_id.max(state.max_id) + 1, Ordering::Relaxed);
     let found = if let Some(key) = segments {
         recover_segments(&directory, &disk, &key, &state, &options, visit, indexed)?
@@ -192,8 +221,13 @@ fn verify(
         directory.use_segments(disk.segments().map(|segments| segments.number));
         state_in(&state)
     };
+    let mut journals = EarlierJournals::new(path, &options, mark);
+    let repair = journals.resolve(&mut recovered_log.frames, &references, found.upto, &options)?;
+    let raised_floor = repair.floor.filter(|new| floor.is_none_or(|old| new.index > old.index));
+    let floor = raised_floor.or(floor);
+    recovered_log.repair(floor, repair, &mut log.slots, &mut wiped);
     let state_bytes = found.frames.values().map(FrameLocation::bytes);
-    let frame_bytes = log.runs.values().map(Run::bytes).chain(state_bytes).sum();
+    let frame_bytes = recovered_log.frames.iter().map(|it| it.bytes).chain(state_bytes).sum();
     let view = LogView::recovered(floor, recovered_log.last, recovered_log.frames);
     let mut recovered = Recovered {
         vote: vote.clone(),
@@ -230,20 +264,20 @@ fn verify(
         relocating: Mutex::default(),
         cleaning: Mutex::default(),
         unreclaimed_bytes: AtomicU64::new(0),
+        journal_ids: Default::default(),
+        journal_usage: Default::default(),
     });
     let slots = [log.slots, new_slots.unwrap_or(state.slots)];
     let writer = Writer::new(Arc::clone(&shared), disk, slots, vote, floor, found.upto);
     let engine = Engine { inner: Arc::new(Inner { shared, thread: Mutex::default() }) };
-    let journal = journal
-        .map(|mark| replay(&engine, &mark, synced.journal_record, &mut recovered))
-        .transpose()?;
+    journals.replay(&engine, synced.journal_record, &mut recovered)?;
     if engine.shared().options.read_only || engine.shared().options.newest_commit {
         recovered.committed =
             recovered.committed.max(committed_part(&engine, synced.committed, recovered.last)?);
         // Otherwise the next checkpoint would record the journal's older position.
         *engine.shared().committed.lock() = recovered.committed;
     }
-    Ok(VerifiedStore { engine, recovered, writer, wiped, journal })
+    Ok(VerifiedStore { engine, recovered, writer, raised_floor, wiped, journals })
 }
 
 fn state_in(ring: &Ring) -> RecoveredState {
@@ -400,7 +434,7 @@ fn load(
         "reading the data and building the index of keys"
     };
     progress.begin(stage, 0, disk.last_slot(name)?.into());
-    let mut ring = Ring { runs: BTreeMap::new(), slots: Slots::default(), max_id: 0 };
+    let mut ring = Ring::default();
     disk.scan(name, |slot, frame| {
         progress
             .reached(slot.into(), frame.as_ref().map_or(0, |frame| frame.body.bytes.len() as u64));
@@ -413,11 +447,13 @@ fn load(
             Some(ScannedFrame { header, body }) if !purged(&header) => {
                 ring.slots.found(slot, false);
                 let part = (header.part, slot, body.bytes.len() as u64);
-                let run = ring.runs.entry(header.id).or_insert_with(|| Run {
-                    header: header.clone(),
-                    parts: Vec::new(),
-                    saved_bytes: 0,
-                });
+                let new_run = |parts| Run { header: header.clone(), parts, saved_bytes: 0 };
+                let is_whole = name == RingName::Log && header.parts == 1;
+                if let Some(reference) = Reference::decode(&body).filter(|_| is_whole) {
+                    ring.references.insert(header.id, (new_run(vec![part]), reference));
+                    return Ok(());
+                }
+                let run = ring.runs.entry(header.id).or_insert_with(|| new_run(Vec::new()));
                 if run.header.parts != header.parts || run.header.span != header.span {
                     return Err(disk.damaged(
                         name,
@@ -497,6 +533,25 @@ struct RecoveredLog {
     committed: Option<LogPosition>,
 }
 
+impl RecoveredLog {
+    /// Frees what `repair` has truncated, and the frames up to `floor`.
+    fn repair(
+        &mut self,
+        floor: Option<LogPosition>,
+        repair: LogRepair,
+        slots: &mut Slots,
+        wiped: &mut Vec<(RingName, u32)>,
+    ) {
+        repair.truncated.iter().rev().for_each(|it| wipe_log_slots(&it.slots, slots, wiped));
+        let is_purged = |it: &mut LogFrame| floor.is_some_and(|floor| it.last.index <= floor.index);
+        while let Some(frame) = self.frames.pop_front_if(is_purged) {
+            frame.slots.into_iter().for_each(|slot| slots.release(slot));
+        }
+        self.last = self.frames.back().map(|frame| frame.last).or(floor);
+        self.committed = self.committed.min(self.last).max(floor);
+    }
+}
+
 fn recover_log(
     disk: &Disk,
     log: &mut Ring,
@@ -528,6 +583,7 @@ fn recover_log(
             last: span.last,
             slots: run.slots(),
             bytes: run.bytes(),
+            retained: None,
         });
     }
     let committed = committed.map(|at| {

@@ -5,6 +5,7 @@ use super::sections::FindCuts;
 use crate::progress::ProgressTracker;
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::time::Duration;
 
 /// How frames and journal records are written.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -67,6 +68,8 @@ pub struct Options {
     /// The journal's own directory, if it has one. The previous run's journal is looked for there.
     /// See [`super::Engine::enable_journal`].
     pub journal_dir: Option<PathBuf>,
+    /// How long a shutdown copies applied entries from journals into the Db. It purges the rest.
+    pub absorb_time: Duration,
     /// Opens the store even if the previous run's journal is unreadable, losing acknowledged
     /// writes. This member must never again vote in a cluster with others.
     pub without_journal: bool,
@@ -111,6 +114,7 @@ impl Default for Options {
             marks: |_| Vec::new(),
             without_sync: false,
             journal_dir: None,
+            absorb_time: Duration::from_secs(1),
             without_journal: false,
             without_state: false,
             read_only: false,

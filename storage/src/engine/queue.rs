@@ -18,6 +18,7 @@ use bytes::Bytes;
 use parking_lot::{Condvar, Mutex};
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
+use std::time::Instant;
 use tokio::sync::watch;
 
 /// The queue is full above this many bytes of state frames. openraft bounds the log entries.
@@ -36,12 +37,16 @@ pub struct SwitchPositions {
 pub enum Job {
     /// Log entries, and the job number by which the tail tracks their insertion.
     Append(Vec<LogEntry>, u64, Completion),
-    /// The entries of the appends that follow in its batch. Only the writer makes this job.
+    /// The entries of the appends that follow in its batch. Only the writer and the replay make
+    /// this job.
     LogFrames(Vec<EncodedLogFrame>),
     /// Removes the entries from this index on.
     Truncate(u64, Completion),
-    /// Raises the floor to this position.
+    /// Raises the floor to this position, which is before the last entry.
     Purge(LogPosition, Completion),
+    /// The same for any position, but no later job passes it. After a purge of all entries, the
+    /// next one need not follow the last.
+    UrgentPurge(LogPosition, Completion),
     /// Saves the vote.
     Vote(Bytes, Completion),
     /// Writes a state frame.
@@ -62,6 +67,8 @@ pub enum Job {
     Move(Box<DbCopy>, Completion),
     /// Switches to this journal, or to none.
     Journal(Option<Box<Journal>>, Completion),
+    /// Copies the retained frames of the journal with this id into the Db.
+    Absorb(u64, Completion),
 }
 
 #[derive(Default)]
@@ -134,14 +141,19 @@ impl Queue {
         self.inner.lock().deferred_vote = Some(vote);
     }
 
-    /// Waits for work and takes all of it. Returns `None` when the queue is closed and empty.
-    pub fn take_batch(&self) -> Option<VecDeque<Job>> {
+    /// Waits for work and takes all of it. Returns `None` when the queue is closed and empty. The
+    /// batch is empty if the deadline has passed.
+    pub fn take_batch(&self, deadline: Option<Instant>) -> Option<VecDeque<Job>> {
         let mut inner = self.inner.lock();
         while inner.jobs.is_empty() {
             if inner.closed {
                 return None;
             }
-            self.work.wait(&mut inner);
+            match deadline {
+                None => self.work.wait(&mut inner),
+                Some(at) if self.work.wait_until(&mut inner, at).timed_out() => break,
+                Some(_) => {}
+            }
         }
         let batch = std::mem::take(&mut inner.jobs);
         self.entry_bytes.store(0, Relaxed);
@@ -229,6 +241,11 @@ impl Job {
         self.is_plain_write() || matches!(self, Self::Vote(..))
     }
 
+    /// Whether the job only makes earlier ones durable, or frees space. Later appends may pass it.
+    pub fn is_checkpoint(&self) -> bool {
+        matches!(self, Self::Sync(..) | Self::Purge(..))
+    }
+
     /// Size of the job's items in a journal record.
     pub fn journal_bytes(&self) -> usize {
         match self {
@@ -270,6 +287,8 @@ impl Job {
             Self::Append(_, _, done)
             | Self::Truncate(_, done)
             | Self::Purge(_, done)
+            | Self::UrgentPurge(_, done)
+            | Self::Absorb(_, done)
             | Self::Vote(_, done)
             | Self::Sync(done)
             | Self::Pointers(done)

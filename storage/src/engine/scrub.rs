@@ -8,6 +8,7 @@
 //! | a segment | its frames move to a new one |
 //! | sled's files, `SYNCED` | a defragmentation |
 //! | the journal | a new one, after a sync of the Db |
+//! | a retained journal | the Db absorbs its frames |
 //! | `CURRENT`, `FORMAT` | from memory |
 //!
 //! The writer does not pause. So a finding counts only if it persists after a sync, and the file is
@@ -16,11 +17,12 @@
 use super::disk::Disk;
 use super::disk::synced::Synced;
 use super::files::write_durably;
+use super::log::LogFrame;
 use super::queue::Job;
 use super::reclaim::KEEP_FRAMES;
 use super::segments::Segments;
 use super::sled_reader::{SEGMENT_BYTES, scrub as sled_files};
-use super::uncached::{Pace, ScrubError, UncachedFile};
+use super::uncached::{Pace, ScrubError, UncachedFile, check_name};
 use super::{Engine, FrameId, journal};
 use crate::error::StorageError;
 use std::path::Path;
@@ -46,7 +48,7 @@ impl Engine {
         self.check_segments(first, &|segments, number| segments.verify(number, pace))
     }
 
-    /// Scrubs sled's files, and those that point to them.
+    /// Scrubs sled's files, those that point to them, and the frames that they refer to.
     ///
     /// # Errors
     /// As [`Self::scrub_segments`].
@@ -55,7 +57,8 @@ impl Engine {
         let number = self.db_number();
         // An open descriptor would keep the space of a replaced file.
         let verified = self.verify_db(&|bytes| pace(bytes) && self.db_number() == number);
-        self.repair_db(number, verified)
+        self.repair_db(number, verified)?;
+        self.check_retained(Some(pace))
     }
 
     /// Scrubs the journal.
@@ -69,16 +72,11 @@ impl Engine {
             return self.barrier();
         };
         let durable = Synced::read(self.disk().path()).unwrap_or_default().journal_record;
-        let verified = UncachedFile::read_all(&mark.path, pace).and_then(|bytes| {
-            let is_intact = journal::is_intact(&bytes, &mark, durable);
-            let damaged = || ScrubError::damaged(&mark.path, "journal", "it lacks records");
-            is_intact.then_some(()).ok_or_else(damaged)
-        });
+        let verified = journal::verify(&mark, durable, pace);
         if self.disk().journal().as_ref() != Some(&mark) {
             return Ok(());
         }
-        // The writer takes the next id for a deleted journal.
-        let renew = || self.enable_journal(directory, mark.id.wrapping_add(2));
+        let renew = || self.create_journal(directory, self.shared().journal_ids.next());
         self.repair_file(verified, &|| renew().map_err(ScrubError::Postponed))
     }
 
@@ -100,7 +98,7 @@ impl Engine {
         let segments = self.check_segments(0, &Segments::check_name);
         let number = self.db_number();
         let named = self.disk().check_name();
-        self.repair_db(number, named).and(segments)
+        self.repair_db(number, named).and(self.check_retained(None)).and(segments)
     }
 
     /// Writes and syncs one byte, so that even an idle member notices that its disk
@@ -115,9 +113,10 @@ impl Engine {
         }
     }
 
-    /// How many descriptors the segments take.
-    pub fn segment_count(&self) -> usize {
+    /// How many descriptors the segments and the further journals take.
+    pub fn open_files(&self) -> usize {
         self.current_segments().map_or(0, |segments| segments.usage().len())
+            + self.shared().journal_usage.files.load(Ordering::Relaxed)
     }
 
     fn disk(&self) -> Arc<Disk> {
@@ -224,6 +223,27 @@ impl Engine {
         })
     }
 
+    /// Checks the name of each journal with retained frames, and with `pace` reads those frames.
+    fn check_retained(&self, pace: Option<Pace<'_>>) -> Result<(), ScrubError> {
+        let mut next = 0;
+        let end = self.shared().log.lock().end_index();
+        while next < end {
+            // The frames keep their file from being reused, so only one file's are held.
+            let frames = self.shared().log.lock().frames.next_retained(next);
+            let Some(last) = frames.last() else { break };
+            next = last.last.index + 1;
+            let journal = last.retained.as_ref().expect("it is retained").file.id;
+            let verified = verify_retained(&frames, pace);
+            drop(frames);
+            let absorb = || match self.run(|done| Job::Absorb(journal, done)) {
+                Err(error) if error.is_damage() => Err(ScrubError::Lost(error)),
+                result => result.map_err(ScrubError::Postponed),
+            };
+            self.repair_file(verified, &absorb)?;
+        }
+        Ok(())
+    }
+
     /// Rewrites each segment that fails `check`. Lost data ends the round.
     fn check_segments(
         &self,
@@ -285,6 +305,22 @@ impl Engine {
         }
         Ok(())
     }
+}
+
+/// Verifies retained frames of one journal.
+fn verify_retained(frames: &[LogFrame], pace: Option<Pace<'_>>) -> Result<(), ScrubError> {
+    let mut all = frames.iter().filter_map(|frame| frame.retained.as_deref()).peekable();
+    let Some(file) = all.peek().map(|first| &first.file) else { return Ok(()) };
+    check_name(&file.file, &file.path)?;
+    let Some(pace) = pace else { return Ok(()) };
+    let mut device = UncachedFile::open(&file.path, pace)?;
+    for retained in all {
+        let reference = retained.reference;
+        if !reference.matches(&device.read(reference.offset, reference.bytes as usize)?) {
+            return Err(ScrubError::Lost(retained.damaged()));
+        }
+    }
+    Ok(())
 }
 
 fn verify_text(path: &Path, text: &str) -> Result<(), ScrubError> {

@@ -3,11 +3,12 @@
 
 use super::disk::{INSERTED_BYTES_MIN, RingName, UNSYNCED_BYTES_MAX};
 use super::headroom::{free_reserve, has_room, remove_hollow_reserve};
-use super::journal;
-use super::replay::ReplayedJournal;
+use super::log::encode_position;
+use super::replay::EarlierJournals;
 use super::writer::Writer;
 use super::{Engine, Recovered, checkpoint};
 use crate::error::StorageError;
+use crate::types::LogPosition;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::thread::{Builder, JoinHandle};
@@ -25,9 +26,11 @@ pub struct VerifiedStore {
     /// What was recovered, including the journal.
     pub recovered: Recovered,
     pub(super) writer: Writer,
+    /// The floor, if it must rise past applied entries that were lost with a journal.
+    pub(super) raised_floor: Option<LogPosition>,
     /// The slots that hold a crash's partial writes.
     pub(super) wiped: Vec<(RingName, u32)>,
-    pub(super) journal: Option<ReplayedJournal>,
+    pub(super) journals: EarlierJournals,
 }
 
 impl VerifiedStore {
@@ -37,7 +40,7 @@ impl VerifiedStore {
     /// # Errors
     /// An I/O error.
     pub fn start(self) -> Result<(Engine, Recovered), StorageError> {
-        let Self { engine, recovered, writer, wiped, journal } = self;
+        let Self { engine, recovered, mut writer, raised_floor, wiped, journals } = self;
         let shared = engine.shared();
         let (directory, progress) = (&shared.directory, &shared.options.progress);
         if shared.options.read_only {
@@ -64,17 +67,18 @@ impl VerifiedStore {
             // Its share of the headroom, before the Db takes all that a full disk has left.
             segments.reserve(&[])?;
         }
+        if let Some(floor) = raised_floor {
+            writer.disk.put_meta("floor", &encode_position(floor))?;
+            writer.disk.sync()?;
+        }
         for slots in wiped.chunks(UNSYNCED_BYTES_MAX / INSERTED_BYTES_MIN) {
             slots.iter().try_for_each(|(ring, slot)| writer.disk.mark(*ring, *slot))?;
             writer.disk.sync()?;
         }
         writer.raise_watermark();
+        let handover = journals.hand_over(directory.path(), &mut writer)?;
         *engine.inner.thread.lock() = Some(spawn(writer)?);
-        match journal {
-            Some(journal) => journal.retire(&engine)?,
-            None => directory.clear_journal_flag(),
-        }
-        journal::remove_orphans(directory.path());
+        handover.finish(&engine)?;
         shared.is_open.store(true, Ordering::Relaxed);
         progress.end();
         Ok((engine, recovered))

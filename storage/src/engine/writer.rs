@@ -4,14 +4,18 @@
 //!
 //! | the batch | what is synced | insertion into the Db |
 //! |---|---|---|
-//! | only appends, up to [`JOURNALED_BATCH_BYTES_MAX`] | the journal | after the sync |
+//! | only appends | the journal | after the sync |
+//! | the same, and large | the journal | only references, after the sync |
 //! | anything else, or there is no journal | the Db | before the sync |
 //!
 //! Journaled entries are buffered until they fill a frame. A large batch is instead compressed into
-//! frames first, which both the journal and the Db then store.
+//! frames first. Syncs and purges form a batch of their own, the *checkpoint*, which comes after
+//! the appends that were queued with them.
 //!
-//! In `writer/`, `changes.rs` applies each job, `switch.rs` installs a snapshot, `cutover.rs`
-//! finishes a defragmentation, and `disk_full.rs` handles a full disk.
+//! In `writer/`, `journaling.rs` chooses the row of that table and writes the journal, and
+//! `retention.rs` manages the frames that stay there. `changes.rs` applies each job, `switch.rs`
+//! installs a snapshot, `cutover.rs` finishes a defragmentation, and `disk_full.rs` handles a full
+//! disk.
 //!
 //! The clock only decides when and what the writer syncs; it never affects the state.
 #![allow(clippy::disallowed_methods)]
@@ -19,13 +23,17 @@
 mod changes;
 mod cutover;
 mod disk_full;
+mod journaling;
+mod retention;
 mod switch;
+
+pub use retention::JournalUsage;
 
 use super::body::StoredPart;
 use super::db_writer::DbWriter;
 use super::disk::{Disk, INSERTED_BYTES_MIN, RingName, Slots, UNSYNCED_BYTES_MAX};
 use super::files::{failed, write_durably};
-use super::journal::{self, Journal};
+use super::journal::{Journal, JournalFile, JournalPool};
 use super::log::{LogFrame, LogFrameBuilder, decode_entries};
 use super::queue::Job;
 use super::segments::{DeadSegments, Segments};
@@ -33,24 +41,18 @@ use super::{Completion, LogEntry, Shared};
 use crate::error::StorageError;
 use crate::types::LogPosition;
 use bytes::Bytes;
+use journaling::Commit;
 use std::collections::VecDeque;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
-/// A batch with at least this many bytes of entries is compressed before it is journaled. Smaller
-/// ones would make small frames, and the disk syncs them about as fast uncompressed.
-const COMPRESSED_BATCH_BYTES: usize = 32 << 10;
-/// A larger batch syncs the Db instead. The journal would write it twice and save few syncs, since
-/// every few such batches reach sled's limit anyway.
-const JOURNALED_BATCH_BYTES_MAX: usize = 192 << 10;
-
-/// Which file's sync makes a batch durable. The table above says when each is chosen.
-enum Commit {
-    Journal,
-    Db,
-}
+/// While frames are retained, two checkpoints are this many of the journal's syncs apart. Each
+/// takes two syncs, so a slow disk would otherwise spend most of its time on them.
+const CHECKPOINT_SPACING_SYNCS: u32 = 8;
+/// This bounds that interval, and with it the state that a restart must apply again.
+const CHECKPOINT_SPACING_MAX: Duration = Duration::from_secs(2);
 
 /// The state of the writer thread.
 pub struct Writer {
@@ -79,6 +81,17 @@ pub struct Writer {
     pub(super) framed: VecDeque<LogFrame>,
     /// The WAL, which makes entries and votes durable ahead of the Db.
     pub(super) journal: Option<Journal>,
+    /// Its other files.
+    pub(super) pool: JournalPool,
+    /// When the spares that only a heavy load needs are removed, unless it goes on.
+    spares_expire: Option<Instant>,
+    /// The previous run's journal, which must stay while the Db names it.
+    pub(super) replayed: Option<Arc<JournalFile>>,
+    /// The jobs of the next checkpoint.
+    postponed: VecDeque<Job>,
+    /// When the last checkpoint ended, and how long the next one must wait after that.
+    last_checkpoint: Instant,
+    checkpoint_spacing: Duration,
     /// Jobs of the current batch that have not started.
     pub(super) pending: VecDeque<Job>,
     /// Completions to be called after the next sync.
@@ -110,6 +123,12 @@ impl Writer {
             appending: 0,
             framed: VecDeque::new(),
             journal: None,
+            pool: JournalPool::default(),
+            spares_expire: None,
+            replayed: None,
+            postponed: VecDeque::new(),
+            last_checkpoint: Instant::now(),
+            checkpoint_spacing: Duration::ZERO,
             pending: VecDeque::new(),
             waiting: VecDeque::new(),
         }
@@ -117,40 +136,44 @@ impl Writer {
 
     /// Runs until the queue is closed and empty.
     pub fn run(mut self) {
-        while let Some(batch) = self.shared.queue.take_batch() {
-            let failed = self.shared.failure.borrow().clone();
-            if let Some(error) = failed {
-                batch.into_iter().for_each(|job| job.fail(&error));
-                continue;
-            }
+        while let Some(batch) = self.shared.queue.take_batch(self.next_deadline()) {
             self.pending = batch;
-            let error = match catch_unwind(AssertUnwindSafe(|| self.write_batch())) {
-                Ok(Ok(())) => continue,
-                Ok(Err(error)) => error,
-                Err(_) => StorageError::Assertion("the writer thread failed an assertion".into()),
-            };
-            self.fail(&error);
+            self.guarded(Self::write_queued);
         }
-        self.shut_down();
+        self.checkpoint_spacing = Duration::ZERO;
+        self.guarded(Self::write_queued);
+        self.guarded(Self::shut_down);
+    }
+
+    /// Runs `work` unless the store has failed, and fails the store if `work` does.
+    fn guarded(&mut self, work: fn(&mut Self) -> Result<(), StorageError>) {
+        let failed = self.shared.failure.borrow().clone();
+        if let Some(error) = failed {
+            return self.fail_jobs(&error);
+        }
+        match catch_unwind(AssertUnwindSafe(|| work(self))) {
+            Ok(Ok(())) => {}
+            Ok(Err(error)) => self.fail(&error),
+            Err(_) => {
+                self.fail(&StorageError::Assertion("the writer thread failed an assertion".into()));
+            }
+        }
     }
 
     /// Syncs the remaining writes and records a clean shutdown.
-    fn shut_down(&mut self) {
-        if self.shared.failure.borrow().is_some() {
-            return;
-        }
+    fn shut_down(&mut self) -> Result<(), StorageError> {
         // What is left fits the headroom of a full disk too.
         self.is_space_checked = true;
-        let ended = self.commit_segments().and_then(|()| {
-            if self.journal.is_some() { self.replace_journal(None) } else { self.sync() }
-        });
-        match ended {
-            Ok(()) => {
-                self.raise_watermark();
-                self.disk.record_clean_shutdown();
-            }
-            Err(error) => self.fail(&error),
+        self.commit_segments()?;
+        self.absorb_before_shutdown()?;
+        if self.journal.is_some() || self.shared.directory.format().has_references() {
+            self.replace_journal(None)?;
+        } else {
+            self.sync()?;
         }
+        self.raise_watermark();
+        self.disk.record_clean_shutdown();
+        Ok(())
     }
 
     /// Fails the store permanently: every waiting or later job gets this error.
@@ -158,8 +181,61 @@ impl Writer {
         tracing::error!(%error, "storage failed: the member leaves service");
         self.disk.abandon();
         self.shared.failure.send_replace(Some(error.clone()));
+        self.fail_jobs(error);
+    }
+
+    fn fail_jobs(&mut self, error: &StorageError) {
+        // No timer may be left, since none would be served.
+        self.spares_expire = None;
         self.waiting.drain(..).for_each(|done| done(Err(error.clone())));
-        self.pending.drain(..).for_each(|job| job.fail(error));
+        self.postponed.drain(..).chain(self.pending.drain(..)).for_each(|job| job.fail(error));
+    }
+
+    /// Writes the jobs that were taken from the queue, and then the checkpoint if it is due.
+    fn write_queued(&mut self) -> Result<(), StorageError> {
+        let may_pass = |job: &Job| job.is_append_only() || job.is_checkpoint();
+        if self.journal.is_none() || !self.pending.iter().all(may_pass) {
+            self.postponed.drain(..).rev().for_each(|job| self.pending.push_front(job));
+        } else if self.pending.iter().any(Job::is_checkpoint) {
+            for job in std::mem::take(&mut self.pending) {
+                let jobs =
+                    if job.is_checkpoint() { &mut self.postponed } else { &mut self.pending };
+                jobs.push_back(job);
+            }
+        }
+        if !self.pending.is_empty() {
+            self.write_batch()?;
+        }
+        if !self.postponed.is_empty() && self.is_checkpoint_allowed() {
+            self.pending = std::mem::take(&mut self.postponed);
+            self.write_batch()?;
+            self.end_checkpoint();
+        }
+        self.expire_spares();
+        Ok(())
+    }
+
+    /// When the writer has work even without a new job.
+    fn next_deadline(&self) -> Option<Instant> {
+        let checkpoint = self.postponed.front().map(|_| self.next_checkpoint());
+        checkpoint.into_iter().chain(self.spares_expire).min()
+    }
+
+    fn next_checkpoint(&self) -> Instant {
+        self.last_checkpoint + self.checkpoint_spacing
+    }
+
+    fn is_checkpoint_allowed(&self) -> bool {
+        self.checkpoint_spacing.is_zero() || Instant::now() >= self.next_checkpoint()
+    }
+
+    /// Delays the next checkpoint, after a sync of retained frames that took this long.
+    fn space_checkpoints(&mut self, took: Duration) {
+        self.checkpoint_spacing = (took * CHECKPOINT_SPACING_SYNCS).min(CHECKPOINT_SPACING_MAX);
+    }
+
+    fn end_checkpoint(&mut self) {
+        (self.last_checkpoint, self.checkpoint_spacing) = (Instant::now(), Duration::ZERO);
     }
 
     fn write_batch(&mut self) -> Result<(), StorageError> {
@@ -170,15 +246,19 @@ impl Writer {
         let begun = Instant::now();
         self.compress_large_batch();
         match self.choose_commit()? {
-            Commit::Journal => self.commit_through_journal(begun),
+            Commit::Journal { retains } => self.commit_through_journal(retains, begun),
             Commit::Db => self.commit_through_db(begun),
         }
     }
 
     /// Syncs the journal, acknowledges the batch, and only then inserts it. So clients wait for one
     /// small write, and not for sled.
-    fn commit_through_journal(&mut self, begun: Instant) -> Result<(), StorageError> {
-        if !self.write_journal()? {
+    fn commit_through_journal(
+        &mut self,
+        retains: bool,
+        begun: Instant,
+    ) -> Result<(), StorageError> {
+        if !self.write_journal(retains)? {
             return self.commit_through_db(begun);
         }
         let last_append = self.insert_pending()?;
@@ -188,7 +268,7 @@ impl Writer {
         let dead = self.finish_insertion(last_append, begun)?;
         // Sync at half of sled's limit, to avoid a sync in the middle of the next batch.
         if !dead.is_empty() || self.unsynced + self.packed.bytes() >= UNSYNCED_BYTES_MAX / 2 {
-            self.sync_all()?;
+            self.sync_all(false)?;
         }
         self.remove(dead);
         Ok(())
@@ -203,17 +283,14 @@ impl Writer {
         if dead.is_empty() && self.waiting.is_empty() {
             return Ok(());
         }
-        if self.journal.as_ref().is_some_and(|it| it.has_records() || it.is_lost()) {
-            self.renew_journal()?;
-        } else {
-            self.sync()?;
-        }
+        self.sync_db()?;
         self.shared.metrics.commits.took(begun.elapsed());
         let unsynced = self.unsynced + self.packed.bytes();
         assert_eq!(unsynced, 0, "bytes are about to be acknowledged before their sync");
         self.complete_waiting();
         self.raise_watermark();
         self.remove(dead);
+        self.release_journals();
         Ok(())
     }
 
@@ -264,104 +341,8 @@ impl Writer {
         }
     }
 
-    /// Moves the entries of a large batch into frames at its front. State frames may always follow
-    /// entries; any other job must keep its place, so its batch is left alone.
-    fn compress_large_batch(&mut self) {
-        let bytes: usize = self.pending.iter().map(Job::journal_bytes).sum();
-        if !self.compresses()
-            || bytes < COMPRESSED_BATCH_BYTES
-            || !self.pending.iter().all(Job::is_plain_write)
-        {
-            return;
-        }
-        let (mut builder, mut frames) = (LogFrameBuilder::default(), Vec::new());
-        for entry in self.pending.iter_mut().flat_map(Job::take_entries) {
-            if !builder.fits(&entry) {
-                frames.extend(builder.finish(true));
-            }
-            builder.push(&entry);
-        }
-        frames.extend(builder.finish(true));
-        self.pending.push_front(Job::LogFrames(frames));
-    }
-
     pub(super) fn compresses(&self) -> bool {
         self.shared.directory.format().compresses()
-    }
-
-    /// Chooses how the batch becomes durable, and empties the journal first if that is needed.
-    fn choose_commit(&mut self) -> Result<Commit, StorageError> {
-        let Some(journal) = &self.journal else { return Ok(Commit::Db) };
-        let bytes: usize = self.pending.iter().map(Job::journal_bytes).sum();
-        // A disk of its own may be faster, so the journal then takes all that fits.
-        let has_own_disk = self.shared.options.journal_dir.is_some();
-        let is_large =
-            bytes > if has_own_disk { journal::ITEM_BYTES_MAX } else { JOURNALED_BATCH_BYTES_MAX };
-        if is_large && self.pending.iter().all(Job::is_plain_write) {
-            // Replay skips the entries that the Db has, so one sync serves these and the journal's.
-            return Ok(Commit::Db);
-        }
-        let by_journal = !is_large && self.pending.iter().all(Job::is_append_only);
-        if !(by_journal && journal.fits(bytes)) && journal.has_records() {
-            // Only appends can be replayed after a crash regardless of how many the Db has.
-            self.sync_all()?;
-        }
-        // That sync may have found the journal deleted, and no room for another.
-        Ok(if by_journal && self.journal.is_some() { Commit::Journal } else { Commit::Db })
-    }
-
-    /// Writes the batch to the journal, and acknowledges it. Returns false if the journal has
-    /// failed. It is then given up, and the batch is untouched.
-    fn write_journal(&mut self) -> Result<bool, StorageError> {
-        let journal = self.journal.as_mut().expect("`choose_commit` has seen it");
-        for job in &self.pending {
-            assert!(job.is_append_only(), "the journal cannot replay this job");
-            job.add_to(journal);
-        }
-        if !journal.has_next() {
-            // Earlier writes are durable, and these jobs have nothing to log.
-            self.waiting.extend(self.pending.iter_mut().filter_map(Job::take_completion));
-            self.complete_waiting();
-            return Ok(true);
-        }
-        let begun = Instant::now();
-        self.shared.metrics.syncing();
-        // The lock must not be held during the sync, because Raft takes it for each commit.
-        let committed = *self.shared.committed.lock();
-        let written = journal.write(committed, self.shared.options.without_sync);
-        self.shared.metrics.fdatasynced(begun.elapsed());
-        match written {
-            Ok(record) => {
-                self.waiting.extend(self.pending.iter_mut().filter_map(Job::take_completion));
-                self.shared.metrics.commits.took(begun.elapsed());
-                self.complete_waiting();
-                self.disk.note_journal_record(record);
-                self.shared.checkpoints.written();
-                Ok(true)
-            }
-            Err(error) => {
-                let path = journal.path().display();
-                tracing::error!(%path, %error, "journal write failed; syncing the database on every write until restart");
-                self.replace_journal(None).map(|()| false)
-            }
-        }
-    }
-
-    /// Switches to another journal, or to none, making the old one's content durable in the Db.
-    fn replace_journal(&mut self, new: Option<Journal>) -> Result<(), StorageError> {
-        let old = self.journal.take();
-        self.flush_packed()?;
-        self.disk.put_meta(
-            journal::KEY,
-            &new.as_ref().map_or_else(|| journal::CLOSED.to_vec(), Journal::first_mark),
-        )?;
-        self.sync()?;
-        self.journal = new;
-        old.into_iter().for_each(Journal::remove);
-        if self.journal.is_none() {
-            self.shared.directory.clear_journal_flag();
-        }
-        Ok(())
     }
 
     /// Calls the newest completion first: openraft tracks only the newest, so it wakes once per
@@ -387,7 +368,7 @@ impl Writer {
                 self.waiting.push_back(done);
                 self.truncate(from)
             }
-            Job::Purge(upto, done) => {
+            Job::Purge(upto, done) | Job::UrgentPurge(upto, done) => {
                 self.waiting.push_back(done);
                 self.purge(upto)
             }
@@ -430,7 +411,15 @@ impl Writer {
                     }
                 }
             }
+            Job::Absorb(journal, done) => {
+                match self.absorb_journal(journal)? {
+                    Ok(()) => self.waiting.push_back(done),
+                    Err(error) => done(Err(error)),
+                }
+                Ok(())
+            }
             Job::Move(copy, done) => {
+                self.trim_journals(0);
                 // Everything is durable, so complete at once: the caller removes the old file,
                 // whose space may be needed next.
                 let begun = Instant::now();
@@ -453,12 +442,18 @@ impl Writer {
     /// The routine commit. It ends a batch, so that a slow disk takes one for all its frames, and
     /// the batch's own sync also covers the manifest.
     fn commit_segments_if_due(&mut self) -> Result<DeadSegments, StorageError> {
-        if !self.disk.segments().is_some_and(|segments| segments.is_commit_due()) {
+        // A postponed checkpoint commits them too.
+        if !self.disk.segments().is_some_and(|segments| segments.is_commit_due())
+            || !self.postponed.is_empty()
+            || !self.is_checkpoint_allowed()
+        {
             return Ok(DeadSegments::default());
         }
         self.flush_packed()?;
         self.publish();
-        self.reporting_stalls(Self::insert_manifest)
+        let dead = self.reporting_stalls(Self::insert_manifest)?;
+        self.end_checkpoint();
+        Ok(dead)
     }
 
     /// After this, the Db's next sync makes the state frames durable in format 3 too.
@@ -469,34 +464,6 @@ impl Writer {
         self.flush_packed()?;
         self.publish();
         self.reporting_stalls(Self::commit_state)
-    }
-
-    /// Makes all acknowledged writes durable in the Db, so that the journal can be reused.
-    fn sync_all(&mut self) -> Result<(), StorageError> {
-        self.flush_packed()?;
-        self.publish();
-        self.renew_journal()?;
-        self.raise_watermark();
-        Ok(())
-    }
-
-    /// Syncs the Db, which must hold all acknowledged writes, and starts a new journal epoch.
-    fn renew_journal(&mut self) -> Result<(), StorageError> {
-        if let Some(journal) = &self.journal {
-            self.disk.put_meta(journal::KEY, &journal.next_mark())?;
-        }
-        self.sync()?;
-        self.journal.iter_mut().for_each(Journal::start_epoch);
-        match self.journal.as_ref().and_then(Journal::lost) {
-            None => Ok(()),
-            Some(new) => {
-                tracing::warn!(
-                    "the journal was deleted while in use, and is needed for crash recovery; \
-                     continuing with a new one"
-                );
-                self.replace_journal(new.ok())
-            }
-        }
     }
 
     pub(super) fn raise_watermark(&self) {
@@ -580,24 +547,6 @@ fn check_sled_premise(before: Option<u64>, after: Option<u64>) {
     debug_assert!(advance <= 1, "sled's log has advanced by {advance} segments without a sync");
 }
 
-/// Encodes a log position as the floor key stores it.
-pub fn encode_position(position: LogPosition) -> [u8; 16] {
-    let mut bytes = [0; 16];
-    bytes[..8].copy_from_slice(&position.term.to_le_bytes());
-    bytes[8..].copy_from_slice(&position.index.to_le_bytes());
-    bytes
-}
-
-/// Decodes what `encode_position` made.
-pub fn decode_position(bytes: &[u8]) -> Option<LogPosition> {
-    let bytes: &[u8; 16] = bytes.try_into().ok()?;
-    let (term, index) = bytes.split_at(8);
-    Some(LogPosition {
-        term: u64::from_le_bytes(term.try_into().ok()?),
-        index: u64::from_le_bytes(index.try_into().ok()?),
-    })
-}
-
 impl Shared {
     /// Reads a frame's entries from disk and checks them against the frame index.
     pub(super) fn read_frame(
@@ -605,8 +554,11 @@ impl Shared {
         disk: &Disk,
         frame: &LogFrame,
     ) -> Result<Vec<LogEntry>, StorageError> {
-        let body = disk.read_run(RingName::Log, frame.id, &frame.slots)?;
-        let entries = body.as_ref().and_then(|body| decode_entries(frame.first.index, body));
+        let entries = match &frame.retained {
+            Some(retained) => Some(retained.read()?),
+            None => (disk.read_run(RingName::Log, frame.id, &frame.slots)?)
+                .and_then(|body| decode_entries(frame.first.index, &body)),
+        };
         match entries {
             Some(entries) if entries.last().map(|entry| entry.position) == Some(frame.last) => {
                 Ok(entries)

@@ -41,7 +41,7 @@ pub const FROM_RUSD: &str = "FROM-RUSD";
 /// The trust in the state, recent repairs, and a copy of the member list.
 pub const REPAIR: &str = "REPAIR";
 /// The `--wal-dir` of the last start.
-pub const WAL_DIR: &str = "WAL_DIR";
+pub const WAL_DIR: &str = crate::engine::WAL_DIR_FILE;
 /// The revision after which history is kept for the continuous backup.
 pub const BACKUP_HOLD: &str = "BACKUP_HOLD";
 /// When a standby was last current.

@@ -466,7 +466,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
             // A crash only leaves more log, and an error takes the store out of service.
             self.engine.purge(position(&upto), Box::new(drop));
         } else {
-            durable(|done| self.engine.purge(position(&upto), done)).await?;
+            durable(|done| self.engine.purge_at_once(position(&upto), done)).await?;
             deltas.shrunk(&self.engine);
         }
         tracing::info!(compact_index = upto.index, "compacted Raft logs");

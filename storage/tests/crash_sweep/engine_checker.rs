@@ -45,6 +45,7 @@ struct RecoveredState {
 
 fn open(directory: &Path) -> Result<(Engine, RecoveredState), String> {
     let mut frames: Vec<StateFrame> = Vec::new();
+    let format = std::fs::read_to_string(directory.join("FORMAT")).unwrap_or_default();
     let opened = Engine::open(directory, options(directory), &mut |shown| {
         match shown {
             RecoveryEvent::Frame(_, frame) => frames.push(frame),
@@ -69,6 +70,9 @@ fn open(directory: &Path) -> Result<(Engine, RecoveredState), String> {
     let plain_bytes: usize = frames.iter().map(|frame| frame.body.len()).sum();
     if engine.format() == 1 && engine.state_bytes() != plain_bytes as u64 {
         return Err("it claims format 1, but has compressed frames".into());
+    }
+    if engine.log_bytes() > engine.db_usage().frame_bytes && !format.contains("retained") {
+        return Err(format!("its log is in journals, and older releases would open {format:?}"));
     }
     if count_entries(directory, "state-") > usize::from(engine.format() == 3) {
         return Err(format!("it keeps unused segments in format {}", engine.format()));
@@ -119,6 +123,14 @@ fn check(found: &RecoveredState, trace: &Trace, progress: &Progress) -> Result<(
     if found.committed.map(|at| at.index) > last.map(|at| at.index) {
         return Err(format!("commit {:?} beyond {last:?}", found.committed));
     }
+    // Later appends may pass a purge, so an older floor is allowed until it is acknowledged.
+    let floors = (trace.steps.iter().zip(&progress.acknowledged)).filter_map(|step| match step {
+        (Step::Purge(floor) | Step::Install(floor), true) => Some(*floor),
+        _ => None,
+    });
+    if let Some(floor) = floors.max().filter(|floor| Some(*floor) > found.log.floor) {
+        return Err(format!("the purge up to {floor:?} is undone: {:?}", found.log.floor));
+    }
     // The log must be explained by one prefix of the steps, and the state by another. A snapshot is
     // in both or in neither.
     let logs = allowed_values(
@@ -128,7 +140,12 @@ fn check(found: &RecoveredState, trace: &Trace, progress: &Progress) -> Result<(
         |log: &Log, step| log.after(step),
     )
     .filter(|(_, log, next)| {
-        *log == found.log || next.is_some_and(|next| log.is_intermediate(next, &found.log))
+        let lacks_purge = |floor: &LogPosition| {
+            Some(*floor) > found.log.floor && found.log.terms.contains_key(&(floor.index + 1))
+        };
+        let purged = log.floor.filter(lacks_purge).map(|it| found.log.after(&Step::Purge(it)));
+        let found = purged.as_ref().unwrap_or(&found.log);
+        log == found || next.is_some_and(|next| log.is_intermediate(next, found))
     });
     let states = allowed_values(
         trace,

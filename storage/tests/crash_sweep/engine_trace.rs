@@ -69,6 +69,8 @@ pub fn options(directory: &Path) -> Options {
         cache_bytes: 16 << 20,
         tail_bytes_max: 50_000,
         segment_bytes: 32 << 10,
+        // The model knows no purge at a shutdown.
+        absorb_time: std::time::Duration::from_hours(1),
         cuts: |body| vec![Cut { offset: body.len() / 2, last_revision: 0 }],
         ..Options::default()
     }
@@ -230,7 +232,7 @@ impl Tracer {
         self.append_entries(count);
     }
 
-    fn append_entries(&mut self, count: u64) {
+    pub fn append_entries(&mut self, count: u64) {
         let first = self.next();
         let positions: Vec<LogPosition> =
             (first..first + count).map(|index| LogPosition { term: self.term, index }).collect();
@@ -361,7 +363,7 @@ impl Tracer {
         self.engine = Some(opened.expect("a whole store").0);
         if self.shape.journal {
             self.engine()
-                .enable_journal(&directory.join(JOURNAL), self.steps.len() as u64)
+                .enable_journal(&directory.join(JOURNAL), (self.steps.len() as u64) << 32)
                 .expect("a journal");
         }
         self.ids = ids;

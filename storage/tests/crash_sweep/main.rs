@@ -246,6 +246,37 @@ fn the_journal_keeps_what_it_promised_at_every_cut() {
     }
 }
 
+/// Journals grow, take turns and are reused, and a shutdown copies their frames into the Db. The
+/// sample has cuts just after a sync of the Db, and cuts anywhere in that shutdown.
+#[test]
+fn retained_frames_survive_a_cut_at_any_step() {
+    let _alone = SERIAL.lock();
+    let seed = seed();
+    let trace = engine_trace(seed, TraceOptions::new(StorageFormat::Segmented), |tracer| {
+        [30, 700, 30, 5, 60, 30].into_iter().for_each(|entries| tracer.burst(entries));
+        tracer.fragment(40);
+        tracer.append_entries(200);
+    });
+    let journal_writes = trace.ops.iter().filter_map(|op| match op {
+        Op::Write(path, at, bytes) if path.extension().is_some_and(|it| it == "journal") => {
+            Some(at + bytes.len() as u64)
+        }
+        _ => None,
+    });
+    assert!(journal_writes.max() > Some(1 << 20), "no journal has grown");
+    let shutdown = trace.ops.iter().rposition(|op| matches!(op, Op::Mark(_))).expect("a step");
+    assert!(
+        trace.ops[shutdown..].iter().any(|op| matches!(op, Op::Write(.., it) if it.len() > 99_999))
+    );
+    let is_db_sync = |at: usize| matches!(&trace.ops[at], Op::Sync(path) if path.ends_with("db"));
+    let samples: [&dyn Fn(usize) -> bool; 3] =
+        [&is_db_sync, &|at| at > shutdown, &|at| at <= shutdown && !is_db_sync(at)];
+    for wanted in samples {
+        let judged = sweep_engine(&trace, &points_after(&trace, seed, 12, wanted));
+        assert!(judged > 0 || full(), "no image was judged");
+    }
+}
+
 /// Each restart requests another format, and the next defragmentation or snapshot converts to it.
 #[test]
 fn a_conversion_keeps_what_was_acknowledged_at_every_cut() {
@@ -297,7 +328,10 @@ fn the_engine_keeps_what_it_acknowledged_when_space_is_reused() {
     let _alone = SERIAL.lock();
     let seed = seed();
     for format in LAYOUTS {
-        let shape = TraceOptions { installs: false, bulk: true, ..TraceOptions::new(format) };
+        // With a journal, format 3 would keep most entries out of sled.
+        let journal = format != StorageFormat::Segmented;
+        let shape =
+            TraceOptions { installs: false, bulk: true, journal, ..TraceOptions::new(format) };
         let trace = engine_trace(seed, shape, |tracer| tracer.run(1400));
         let mut points = points(Disk::default(), &trace.ops, seed, 8);
         // These images are large, so a full sweep takes only a quarter of the points.
@@ -315,9 +349,8 @@ fn a_batch_larger_than_sleds_segments_survives_a_cut() {
     const SLED_SEGMENT_BYTES: u64 = 8 << 20;
     let _alone = SERIAL.lock();
     let seed = seed();
-    let trace = engine_trace(seed, TraceOptions::new(StorageFormat::Segmented), |tracer| {
-        (0..4).for_each(|_| tracer.burst(5000));
-    });
+    let shape = TraceOptions { journal: false, ..TraceOptions::new(StorageFormat::Segmented) };
+    let trace = engine_trace(seed, shape, |tracer| (0..4).for_each(|_| tracer.burst(5000)));
     let mark = |number| trace.ops.iter().position(|op| matches!(op, Op::Mark(n) if *n == number));
     let step = trace.steps.iter().rposition(|it| matches!(it, Step::Append(_)));
     let begun = step.expect("a batch") as u64 * 2;
@@ -346,8 +379,8 @@ fn a_batch_larger_than_sleds_segments_survives_a_cut() {
 fn a_cut_while_opening_after_a_cut_loses_nothing_more() {
     let _alone = SERIAL.lock();
     let seed = seed();
-    for format in LAYOUTS {
-        let shape = TraceOptions { journal: false, ..TraceOptions::new(format) };
+    for (format, journal) in [(LAYOUTS[0], false), (LAYOUTS[1], false), (LAYOUTS[1], true)] {
+        let shape = TraceOptions { journal, ..TraceOptions::new(format) };
         let trace = engine_trace(seed, shape, |tracer| tracer.run(150));
         let mut first = points(Disk::default(), &trace.ops, seed, 3);
         first.retain(|point| !full() || Rng::new(point.seed).below(16) == 0);

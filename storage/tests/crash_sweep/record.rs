@@ -231,7 +231,8 @@ pub unsafe extern "C" fn sync_file_range(
     }
     let op = |root: &Path| {
         let segment = of_descriptor(root, fd).filter(|path| crate::segments::is_segment(path));
-        segment.map(Op::WriteBack).into_iter().collect()
+        let waits = flags & libc::SYNC_FILE_RANGE_WAIT_AFTER != 0;
+        segment.filter(|_| waits).map(Op::WriteBack).into_iter().collect()
     };
     call(op, || system(libc::SYS_sync_file_range, [fd.into(), at, count, flags.into()])) as c_int
 }

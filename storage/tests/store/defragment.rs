@@ -31,6 +31,9 @@ async fn restart(member: Member, directory: &Path, threshold: u64) -> Member {
 pub async fn grown(directory: &Path, format: StorageFormat) -> (Member, VisibleState) {
     let mut member = Member::in_format(directory, format);
     member.apply(Kind::LeaseGrant(LeaseGrant { id: 7, ttl_secs: 60 })).await.expect("a lease");
+    member.settle().await;
+    // It has no journal now, so the values fill sled's file.
+    let mut member = restart(member, directory, u64::MAX).await;
     for round in 0..20 {
         for key in 0..40 {
             let lease = if key % 7 == 0 { 7 } else { 0 };
@@ -51,6 +54,7 @@ pub async fn grown(directory: &Path, format: StorageFormat) -> (Member, VisibleS
         let applied = member.opened.state.applied().expect("something was applied");
         member.opened.log_store.purge(log_id(applied)).await.expect("purged");
     }
+    member.opened.engine.enable_journal(directory, 1).expect("a journal");
     for number in 0..30 {
         member.put(&format!("late{number}"), "v").await.expect("a put");
     }

@@ -1,9 +1,12 @@
 //! The write-ahead log (journal) in a separate directory: it makes writes durable before the
 //! database file is synced.
 
-use rusd_storage::engine::{Completion, Engine, Faults, LogEntry, Options, Recovered};
+use rusd_storage::engine::{
+    Completion, Engine, Faults, LogEntry, Options, Recovered, StorageFormat,
+};
 use rusd_storage::{LogPosition, StorageError};
 use rusd_testkit::store::copies::copy;
+use rusd_testkit::store::{LAYOUTS, in_format};
 use rusd_testkit::values::incompressible;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -13,7 +16,7 @@ fn entry(index: u64) -> LogEntry {
     LogEntry { position: LogPosition { term: 1, index }, body: vec![index as u8; 100].into() }
 }
 
-fn wait(start: impl FnOnce(Completion)) {
+pub fn wait(start: impl FnOnce(Completion)) {
     let (sender, receiver) = mpsc::channel();
     start(Box::new(move |result| drop(sender.send(result))));
     receiver.recv().expect("a completion is always called").expect("a healthy disk");
@@ -335,18 +338,17 @@ fn entries_are_readable_before_and_after_they_fill_a_frame() {
     }
 }
 
-/// Small appends before and after it must still be replayed in order.
+/// It goes to the journal in format 3, and past it in an older one.
 #[test]
-fn a_bulk_append_bypasses_the_journal() {
-    for (is_elsewhere, bytes) in
-        [(false, 40_000), (true, 300_000), (false, 300_000), (true, 3 << 20)]
-    {
+fn small_appends_around_a_bulk_append_are_replayed_in_order() {
+    let cases = [(false, 40_000), (true, 300_000), (false, 300_000), (true, 3 << 20)];
+    for (format, (is_elsewhere, bytes)) in LAYOUTS.iter().flat_map(|it| cases.map(|c| (*it, c))) {
         let bulk = LogEntry { body: incompressible(1, bytes).into(), ..entry(1) };
         let entries = [entry(0), bulk, entry(2)];
         let [directory, other] = [(); 2].map(|()| tempfile::tempdir().expect("a directory"));
         let disk = if is_elsewhere { other.path() } else { directory.path() };
         let options =
-            Options { journal_dir: is_elsewhere.then(|| disk.into()), ..Options::default() };
+            Options { journal_dir: is_elsewhere.then(|| disk.into()), ..in_format(format) };
         let (engine, _) =
             Engine::open(directory.path(), options, &mut |_| Ok(())).expect("a new store");
         engine.enable_journal(disk, 7).expect("a journal");
@@ -360,7 +362,7 @@ fn a_bulk_append_bypasses_the_journal() {
         let sample = &entries[1].body[20_000..20_032];
         assert_eq!(
             journal.windows(sample.len()).any(|bytes| bytes == sample),
-            bytes < if is_elsewhere { 1 << 20 } else { 192 << 10 }
+            bytes < 192 << 10 || format == StorageFormat::Segmented
         );
     }
 }

@@ -12,6 +12,7 @@
 //! | `scrub` | files that are damaged or deleted while in use |
 //! | `salvage` | merging damaged directories |
 //! | `journal` | the write-ahead log on another disk |
+//! | `retained` | large entries that stay in the journal |
 //! | `format` | compression, and the conversion between storage formats |
 //! | `untouched` | read-only and failed opens change no file |
 //! | `raft` | openraft's own suite for log stores and state machines |
@@ -50,6 +51,7 @@ mod raft;
 mod read_costs;
 mod repair;
 mod resume;
+mod retained;
 mod revision_exhaustion;
 mod salvage;
 mod scrub;

@@ -29,11 +29,17 @@ pub async fn convert_to_format_3(cluster: &Cluster) {
 async fn roll_out(cluster: &Cluster, seats: &[usize], is_former: bool) {
     for &seat in seats {
         let state = &cluster.seats[seat];
-        state.is_former.set(is_former);
-        let starts = state.starts.get();
-        cluster.terminate(seat);
-        while state.starts.get() == starts || checks::serves(cluster, seat).await.is_err() {
-            sleep(RETRY_DELAY).await;
+        // As the manual says, a member that was killed is first started and stopped once more.
+        loop {
+            state.is_former.set(is_former);
+            let starts = state.starts.get();
+            cluster.terminate(seat);
+            while state.starts.get() == starts || checks::serves(cluster, seat).await.is_err() {
+                sleep(RETRY_DELAY).await;
+            }
+            if state.is_former.get() == is_former {
+                break;
+            }
         }
     }
 }

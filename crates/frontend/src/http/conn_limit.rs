@@ -74,7 +74,7 @@ impl Drop for SegmentPermits<'_> {
 pub async fn reserve_for_segments(engine: &Engine) {
     let mut permits = SegmentPermits { limiter: &LIMITER, permits: Vec::new() };
     loop {
-        permits.resize(engine.segment_count()).await;
+        permits.resize(engine.open_files()).await;
         rusd_network::tick::every(SEGMENT_POLL_INTERVAL).await;
     }
 }

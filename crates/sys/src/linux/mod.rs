@@ -46,6 +46,12 @@ impl System for Linux {
         }
     }
 
+    #[allow(unsafe_code)]
+    fn start_write_back(&self, file: &File) {
+        // SAFETY: the descriptor is open, and the call takes no pointer.
+        unsafe { libc::sync_file_range(file.as_raw_fd(), 0, 0, libc::SYNC_FILE_RANGE_WRITE) };
+    }
+
     fn open_direct(&self, path: &Path) -> io::Result<File> {
         File::options().write(true).custom_flags(libc::O_DIRECT).open(path)
     }

@@ -3,6 +3,7 @@
 use crate::engine::Span;
 use crate::engine::body::{StoredPart, decode_body};
 use crate::engine::frame::{self, HEADER, Header};
+use crate::engine::journal::Reference;
 use crate::error::StorageError;
 use bytes::Bytes;
 use std::fs::File;
@@ -67,6 +68,8 @@ pub struct FoundFrame {
     pub is_live: bool,
     /// Whether its checksum holds only after a bit was flipped back.
     pub is_corrected: bool,
+    /// Where the body is, if this log frame is only a reference.
+    pub(super) reference: Option<Reference>,
 }
 
 impl FoundFrame {

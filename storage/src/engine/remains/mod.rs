@@ -12,6 +12,7 @@ use super::disk::synced::Synced;
 use super::disk::{Disk, RingName};
 use super::files::{LockedFile, failed, lock_shared};
 use super::frame::{FrameKind, Header};
+use super::journal::Reference;
 use super::log::decode_entries;
 use super::segments::{self, ManifestEntry};
 use super::sled_reader::{SEGMENT_BYTES, carve};
@@ -43,6 +44,8 @@ pub struct Remains {
     /// Oldest first.
     log: Vec<FoundFrame>,
     journaled: Vec<LogEntry>,
+    /// The journals' files, by id.
+    journals: BTreeMap<u64, Arc<DamagedFile>>,
     is_db_intact: bool,
     _lock: Option<LockedFile>,
 }
@@ -80,6 +83,7 @@ impl Remains {
             notes: Vec::new(),
             log,
             journaled: Vec::new(),
+            journals: BTreeMap::new(),
             is_db_intact: live_in_db.is_some(),
             _lock,
         };
@@ -168,24 +172,47 @@ impl Remains {
         }
     }
 
-    /// Returns whether the journal has the last record that `SYNCED` knows of.
+    /// Opens the journals, and takes the entries of the newest. Returns whether the last record
+    /// that `SYNCED` knows of is there.
     fn read_journal(
         &mut self,
         directories: &[&Path],
         synced: Synced,
     ) -> Result<bool, StorageError> {
-        // Other members may share the second directory.
-        let name = synced.journal_record.map(|[id, ..]| journal::file_name(id));
-        let named = directories.iter().filter_map(|directory| Some(directory.join(name.as_ref()?)));
-        for path in journal::list(directories[0]).into_iter().chain(named) {
-            if let Some(file) = DamagedFile::open(&path)? {
-                let last;
-                (self.journaled, last) = journal::carve(&file.read(0..file.bytes));
-                let is_named = name.as_ref().is_some_and(|name| path.ends_with(name));
-                return Ok(!is_named || last >= synced.journal_record);
+        let referenced = self.log.iter().filter_map(|frame| Some(frame.reference?.journal));
+        let named = synced.journal_record.map(|[id, ..]| id);
+        let known = BTreeSet::from_iter(referenced.chain(named));
+        let is_of_known_run = |id: u64| known.iter().any(|it| journal::is_same_run(*it, id));
+        for (at, directory) in directories.iter().enumerate() {
+            for (id, path) in journal::list(directory) {
+                // Other members may share the second directory.
+                if (at == 0 || is_of_known_run(id)) && !self.journals.contains_key(&id) {
+                    self.journals.extend(DamagedFile::open(&path)?.map(|file| (id, file)));
+                }
             }
         }
-        Ok(false)
+        let mut has_end = false;
+        for (id, file) in &self.journals {
+            let (entries, last) = journal::carve(&file.read(0..file.bytes));
+            // A file of an unknown run is newer than all that `SYNCED` knows.
+            let is_named = Some(*id) == named;
+            has_end |= if is_named { last >= synced.journal_record } else { !is_of_known_run(*id) };
+            let end = |entries: &[LogEntry]| entries.last().map(|entry| entry.position);
+            if end(&entries) > end(&self.journaled) {
+                self.journaled = entries;
+            }
+        }
+        Ok(has_end)
+    }
+
+    /// The entries of a log frame; none if they are lost.
+    fn entries_of(&self, frame: &FoundFrame) -> Result<Vec<LogEntry>, StorageError> {
+        let Some(reference) = frame.reference else {
+            return Ok(decode_entries(frame.span().first.index, &frame.body()?).unwrap_or_default());
+        };
+        let range = reference.offset as usize..(reference.offset + reference.bytes) as usize;
+        let file = self.journals.get(&reference.journal);
+        Ok(file.and_then(|file| reference.entries(&file.read(range))).unwrap_or_default())
     }
 
     /// The last position of its log.
@@ -211,7 +238,7 @@ impl Remains {
             let span = frame.span();
             drop(entries.split_off(&span.first.index));
             if span.last.index >= first {
-                let decoded = decode_entries(span.first.index, &frame.body()?).unwrap_or_default();
+                let decoded = self.entries_of(frame)?;
                 entries.extend(decoded.into_iter().map(|entry| (entry.position.index, entry)));
             }
         }
@@ -267,14 +294,17 @@ fn live_frames(db: &Path) -> Result<BTreeSet<u64>, StorageError> {
 /// All complete frames in sled's file, in the order in which they were written.
 fn carve_db(file: &Arc<DamagedFile>) -> Vec<FoundFrame> {
     type Parts = BTreeMap<u32, (Range<usize>, bool)>;
-    // A truncation shortens a log frame under the same id.
-    let mut runs: BTreeMap<(u64, Reverse<u64>), (Header, Parts)> = BTreeMap::new();
+    // Under the same id, a truncation shortens a log frame, and a copy follows its reference.
+    type Key = (u64, Reverse<u64>, bool);
+    let mut runs: BTreeMap<Key, (Header, Option<Reference>, Parts)> = BTreeMap::new();
     for start in (0..file.bytes).step_by(SEGMENT_BYTES) {
         for value in carve::values(&file.read(start..start + SEGMENT_BYTES)) {
-            let Some((header, _, is_corrected)) = frames::decode(&value.bytes) else { continue };
+            let Some((header, body, is_corrected)) = frames::decode(&value.bytes) else { continue };
             let part = header.part;
-            let key = (header.id, Reverse(header.span.last.index));
-            let (_, parts) = runs.entry(key).or_insert((header, Parts::new()));
+            let is_whole = header.kind == FrameKind::Log && header.parts == 1;
+            let reference = Reference::decode(&body).filter(|_| is_whole);
+            let key = (header.id, Reverse(header.span.last.index), reference.is_none());
+            let (.., parts) = runs.entry(key).or_insert((header, reference, Parts::new()));
             if !is_corrected || !parts.contains_key(&part) {
                 let offset = start + value.offset as usize;
                 parts.insert(part, (offset..offset + value.bytes.len(), is_corrected));
@@ -282,9 +312,10 @@ fn carve_db(file: &Arc<DamagedFile>) -> Vec<FoundFrame> {
         }
     }
     let complete =
-        runs.into_values().filter(|(header, parts)| header.parts as usize == parts.len());
-    let frames = complete.map(|(header, parts)| FoundFrame {
+        runs.into_values().filter(|(header, _, parts)| header.parts as usize == parts.len());
+    let frames = complete.map(|(header, reference, parts)| FoundFrame {
         header,
+        reference,
         file: Arc::clone(file),
         is_live: false,
         is_listed: false,

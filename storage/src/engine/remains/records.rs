@@ -72,6 +72,7 @@ fn record_at(file: &Arc<DamagedFile>, bytes: &Bytes, at: usize) -> Option<FoundR
             is_live: false,
             is_listed: false,
             is_corrected,
+            reference: None,
         };
         for part in 1..found.header.parts {
             let (header, is_corrected, range) = decode(part_after(end)?)?;

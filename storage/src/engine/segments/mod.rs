@@ -52,6 +52,9 @@ pub const KEY: &str = "segments";
 const STATE_DIVISOR: u64 = 32;
 /// They grow by at most this factor, so that the survivors of one fit on a low disk.
 const GROWTH_MAX: u64 = 8;
+/// The disk starts on a record of this size at once. A commit then has little left to write, and so
+/// delays small writes less.
+const EAGER_RECORD_BYTES: usize = 256 << 10;
 /// btrfs keeps a shorter file in its metadata, where it cannot grow into its preallocated blocks.
 const BTRFS_BYTES_MIN: u64 = 8 << 10;
 
@@ -204,6 +207,9 @@ impl Segments {
         let id = header.id;
         let bytes = record::encode(header, file.number, parts);
         file.file.write_all_at(&bytes, end).map_err(|error| file.failed("write", error))?;
+        if bytes.len() >= EAGER_RECORD_BYTES && !self.options.without_sync {
+            rusd_sys::system().start_write_back(&file.file);
+        }
         let saved: usize = parts.iter().map(StoredPart::saved_bytes).sum();
         let mut table = self.table.lock();
         *table.uncommitted.get_or_insert(0) += (bytes.len() + saved) as u64;

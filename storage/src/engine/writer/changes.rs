@@ -1,12 +1,12 @@
 //! Applies each kind of job to the Db: append, truncate, purge, and state frame writes.
 
-use super::{Writer, encode_position};
+use super::Writer;
 use crate::engine::body::{StoredPart, stored_bytes};
 use crate::engine::db_writer::DbWriter;
 use crate::engine::disk::{INSERTED_BYTES_MIN, RingName};
 use crate::engine::frame::{FrameKind, HEADER, Header};
 use crate::engine::location::FrameLocation;
-use crate::engine::log::{EncodedLogFrame, LogFrame, LogFrameBuilder};
+use crate::engine::log::{EncodedLogFrame, LogFrame, LogFrameBuilder, encode_position};
 use crate::engine::{FrameId, LogEntry, Span, StateFrame};
 use crate::error::StorageError;
 use crate::types::LogPosition;
@@ -40,17 +40,26 @@ impl Writer {
     pub(super) fn insert_log_frame(&mut self, frame: &EncodedLogFrame) -> Result<(), StorageError> {
         let (begun, first, last) = (Instant::now(), frame.first, frame.last);
         let id = self.next_id();
-        let committed =
-            self.shared.committed.lock().map(|at| if at.index > last.index { last } else { at });
+        let committed = self.committed_within(last);
         let span = Span { first, last, ..Span::default() };
         let header = Header { committed, ..Header::new(FrameKind::Log, id, span) };
-        let slots = self.insert_run(RingName::Log, header, &frame.parts)?;
-        let bytes = stored_bytes(&frame.parts);
+        let retained = frame.retained.clone();
+        let (slots, bytes) = match retained.as_ref().map(|it| it.reference) {
+            Some(it) => (self.insert_run(RingName::Log, header, &[it.encode()])?, it.bytes),
+            None => {
+                (self.insert_run(RingName::Log, header, &frame.parts)?, stored_bytes(&frame.parts))
+            }
+        };
         self.shared.frame_bytes.fetch_add(bytes, Ordering::Relaxed);
         self.shared.metrics.log_writes.took(begun.elapsed());
         self.shared.metrics.log_bytes.add(frame.plain_bytes as u64);
-        self.framed.push_back(LogFrame { id, first, last, slots, bytes });
+        self.framed.push_back(LogFrame { id, first, last, slots, bytes, retained });
         Ok(())
+    }
+
+    /// The commit position for a frame that ends at `last`.
+    pub(super) fn committed_within(&self, last: LogPosition) -> Option<LogPosition> {
+        self.shared.committed.lock().map(|at| if at.index > last.index { last } else { at })
     }
 
     /// Makes new log frames visible to readers.
@@ -107,11 +116,11 @@ impl Writer {
         let bytes = stored_bytes(&parts);
         self.shared.frame_bytes.fetch_add(bytes, Ordering::Relaxed);
         self.uncount(frame.bytes);
-        log.frames.replace_back(LogFrame { last, bytes, ..frame });
+        log.frames.replace(LogFrame { last, bytes, retained: None, ..frame });
         Ok(())
     }
 
-    fn uncount(&self, bytes: u64) {
+    pub(super) fn uncount(&self, bytes: u64) {
         let before = self.shared.frame_bytes.fetch_sub(bytes, Ordering::Relaxed);
         assert!(before >= bytes, "{bytes} bytes of frames are freed, and {before} were in use");
     }

@@ -50,6 +50,10 @@ impl Writer {
     ) -> Result<(), StorageError> {
         let shared = Arc::clone(&self.shared);
         let mut waits_since = None;
+        if has_space(self)? {
+            return Ok(());
+        }
+        self.trim_journals(0);
         while !has_space(self)? {
             if waits_since.is_none() {
                 waits_since = Some(Instant::now());

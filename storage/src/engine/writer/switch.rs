@@ -1,11 +1,11 @@
 //! Snapshot installation: atomically switches the store to the received Db.
 
-use super::{Writer, encode_position};
+use super::Writer;
 use crate::engine::db_writer::DbWriter;
 use crate::engine::headroom::free_space_for_switch;
 use crate::engine::incoming::{IncomingDb, ReadyDb};
 use crate::engine::location::FrameLocation;
-use crate::engine::log::LogFrame;
+use crate::engine::log::{LogFrame, encode_position};
 use crate::engine::queue::SwitchPositions;
 use crate::error::StorageError;
 use std::sync::Arc;
@@ -42,8 +42,8 @@ impl Writer {
         self.step("switch: keys copied")?;
         let state_bytes = states.values().map(FrameLocation::bytes).sum();
         self.shared.frame_bytes.store(state_bytes, Ordering::Relaxed);
-        for frame in &frames {
-            let entries = self.shared.read_frame(&old, frame)?;
+        for frame in frames {
+            let entries = self.shared.read_frame(&old, &frame)?;
             let mut kept = entries.iter().filter(|entry| entry.position.index >= first);
             kept.try_for_each(|entry| self.append(entry))?;
         }
@@ -68,6 +68,7 @@ impl Writer {
         // slow.
         self.complete_waiting();
         drop((old, live));
+        self.release_journals();
         if let Err(error) = self.shared.directory.remove_partial(|| number) {
             tracing::warn!(%error, "cannot remove the database that the snapshot replaced; the next start or \
                  snapshot removes it");
