@@ -47,8 +47,8 @@ pub use retained::{Reference, Retained};
 use super::LogEntry;
 use super::body::StoredPart;
 use super::direct::{DirectWriter, WRITE_BYTES_MAX};
+use super::entries::{EncodedLogFrame, encode_position};
 use super::files::{allocate, is_out_of_space};
-use super::log::{EncodedLogFrame, encode_position};
 use crate::error::StorageError;
 use crate::types::LogPosition;
 use bytes::Bytes;
@@ -313,9 +313,10 @@ impl Journal {
         }
     }
 
-    /// Gives these frames their references. They are the first items of the durable record that
+    /// Returns the references to these frames. They are the first items of the durable record that
     /// begins at `record_offset`.
-    pub fn retain(&self, record_offset: u64, frames: &mut [EncodedLogFrame]) {
+    pub fn retain(&self, record_offset: u64, frames: &[EncodedLogFrame]) -> Vec<Arc<Retained>> {
+        let mut retained = Vec::with_capacity(frames.len());
         let mut offset = record_offset + HEADER as u64;
         for frame in frames {
             let add = |sum, part: &StoredPart| {
@@ -324,10 +325,11 @@ impl Journal {
             let checksum = frame.parts.iter().fold(crc32c::crc32c(&frame_head(frame)), add);
             let bytes = frame_bytes(frame) as u64;
             let reference = Reference { journal: self.file.id, offset, bytes, checksum };
-            frame.retained = Some(Arc::new(Retained { file: Arc::clone(&self.file), reference }));
+            retained.push(Arc::new(Retained { file: Arc::clone(&self.file), reference }));
             offset += bytes;
         }
         assert!(offset <= self.end, "a reference ends at {offset}, the journal at {}", self.end);
+        retained
     }
 
     /// Whether anything was added to the next record.

@@ -16,6 +16,7 @@
 //! | | `db_writer`, `incoming` | writes in any format; a Db that is being filled |
 //! | | `checkpoint` | background syncs of the watermark file `SYNCED` |
 //! | encoding | `content`, `frame`, `body` | stored data types; a slot's bytes; compression |
+//! | | `entries` | the body of a log frame |
 //! | | `sections`, `blocks` | compression of a state frame in pieces |
 //! | | `format` | the storage format and its conversion |
 //! | reading | `log`, `location` | indexes of log entries and state frames |
@@ -40,6 +41,7 @@ mod db_writer;
 mod direct;
 mod directory;
 mod disk;
+mod entries;
 mod files;
 mod format;
 mod frame;

@@ -16,12 +16,13 @@ use super::body::{StoredPart, decode_body, stored_bytes};
 use super::checkpoint::Checkpoints;
 use super::directory::{Current, Directory};
 use super::disk::{Disk, RingName, ScannedFrame, Slots};
+use super::entries::decode_position;
 use super::frame::Header;
 use super::headroom::DiskWatch;
 use super::incoming::IncomingDb;
 use super::journal::{self, Reference};
 use super::location::{FrameLocation, FrameLocations};
-use super::log::{LogFrame, LogView, decode_position};
+use super::log::{LogFrame, LogView};
 use super::options::StorageFormat;
 use super::queue::Queue;
 use super::replay::{EarlierJournals, LogRepair};
@@ -34,6 +35,7 @@ use crate::progress::ProgressTracker;
 use crate::types::LogPosition;
 use bytes::Bytes;
 use parking_lot::{Mutex, RwLock};
+use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, HashMap, HashSet, VecDeque};
 use std::path::Path;
 use std::sync::Arc;
@@ -77,11 +79,11 @@ impl Ring {
     fn settle_references(&mut self, wiped: &mut Vec<(RingName, u32)>) -> BTreeMap<u64, Reference> {
         let mut references = BTreeMap::new();
         for (id, (run, reference)) in std::mem::take(&mut self.references) {
-            if self.runs.contains_key(&id) {
-                wipe_log_slots(&run.slots(), &mut self.slots, wiped);
-            } else {
-                self.runs.insert(id, run);
+            if let Entry::Vacant(place) = self.runs.entry(id) {
+                place.insert(run);
                 references.insert(id, reference);
+            } else {
+                wipe_log_slots(&run.slots(), &mut self.slots, wiped);
             }
         }
         references

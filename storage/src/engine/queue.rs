@@ -7,16 +7,17 @@
 
 use super::body::StoredPart;
 use super::copy::DbCopy;
+use super::entries::EncodedLogFrame;
 use super::frame::Header;
-use super::journal::{self, Journal};
+use super::journal::{self, Journal, Retained};
 use super::location::FrameLocation;
-use super::log::EncodedLogFrame;
 use super::{Completion, FrameId, IncomingDb, LogEntry, StateFrame};
 use crate::error::StorageError;
 use crate::types::LogPosition;
 use bytes::Bytes;
 use parking_lot::{Condvar, Mutex};
 use std::collections::VecDeque;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::time::Instant;
 use tokio::sync::watch;
@@ -37,9 +38,9 @@ pub struct SwitchPositions {
 pub enum Job {
     /// Log entries, and the job number by which the tail tracks their insertion.
     Append(Vec<LogEntry>, u64, Completion),
-    /// The entries of the appends that follow in its batch. Only the writer and the replay make
-    /// this job.
-    LogFrames(Vec<EncodedLogFrame>),
+    /// The entries of the appends that follow in its batch, and where each frame is if they stay in
+    /// the journal. Only the writer and the replay make this job.
+    LogFrames(Vec<EncodedLogFrame>, Vec<Arc<Retained>>),
     /// Removes the entries from this index on.
     Truncate(u64, Completion),
     /// Raises the floor to this position, which is before the last entry.
@@ -251,7 +252,7 @@ impl Job {
         match self {
             Self::Vote(vote, _) => journal::vote_bytes(vote),
             Self::Append(entries, ..) => journal::entries_bytes(entries),
-            Self::LogFrames(frames) => frames.iter().map(journal::frame_bytes).sum(),
+            Self::LogFrames(frames, _) => frames.iter().map(journal::frame_bytes).sum(),
             _ => 0,
         }
     }
@@ -261,7 +262,7 @@ impl Job {
         match self {
             Self::Vote(vote, _) => journal.add_vote(vote),
             Self::Append(entries, ..) => journal.add_entries(entries),
-            Self::LogFrames(frames) => frames.iter().for_each(|frame| journal.add_frame(frame)),
+            Self::LogFrames(frames, _) => frames.iter().for_each(|frame| journal.add_frame(frame)),
             _ => {}
         }
     }

@@ -8,12 +8,13 @@
 //! | only in a former directory | copies the frames that the state lacks, and purges the others |
 //! | nowhere, or damaged | purges its frames if the state covers them, and else does not open |
 
+use super::entries::EncodedLogFrame;
 use super::files::{failed, is_out_of_space};
 use super::journal::{
     DAMAGED_EXTENSION, Journal, JournalContents, JournalFile, JournalRef, RecordId, Reference,
     Retained, file_name, keep_damaged, read_file, remove_orphans,
 };
-use super::log::{EncodedLogFrame, LogFrame};
+use super::log::LogFrame;
 use super::queue::Job;
 use super::writer::Writer;
 use super::{Engine, LogEntry, Options, Recovered, page_cache};
@@ -294,14 +295,14 @@ fn queue_missing(
         let retained = retaining.filter(|_| entries.len() == whole).and_then(|file| {
             Some(Arc::new(Retained { file: Arc::clone(file), reference: item.reference(file.id)? }))
         });
-        if retained.is_none() {
+        let Some(retained) = retained else {
             engine.append(entries, Box::new(|_| ()));
             continue;
-        }
+        };
         let job = engine.extend_log(&entries);
         let plain_bytes = entries.iter().map(|entry| entry.body.len()).sum();
-        let frame = EncodedLogFrame { first, last, plain_bytes, parts: Vec::new(), retained };
-        engine.push(Job::LogFrames(vec![frame]));
+        let frame = EncodedLogFrame { first, last, plain_bytes, parts: Vec::new() };
+        engine.push(Job::LogFrames(vec![frame], vec![retained]));
         engine.push(Job::Append(Vec::new(), job, Box::new(|_| ())));
     }
     if !engine.shared().options.read_only {

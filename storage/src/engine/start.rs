@@ -2,8 +2,8 @@
 //! directory is overwritten or removed before this.
 
 use super::disk::{INSERTED_BYTES_MIN, RingName, UNSYNCED_BYTES_MAX};
+use super::entries::encode_position;
 use super::headroom::{free_reserve, has_room, remove_hollow_reserve};
-use super::log::encode_position;
 use super::replay::EarlierJournals;
 use super::writer::Writer;
 use super::{Engine, Recovered, checkpoint};

@@ -32,9 +32,10 @@ pub use retention::JournalUsage;
 use super::body::StoredPart;
 use super::db_writer::DbWriter;
 use super::disk::{Disk, INSERTED_BYTES_MIN, RingName, Slots, UNSYNCED_BYTES_MAX};
+use super::entries::{LogFrameBuilder, decode_entries};
 use super::files::{failed, write_durably};
 use super::journal::{Journal, JournalFile, JournalPool};
-use super::log::{LogFrame, LogFrameBuilder, decode_entries};
+use super::log::LogFrame;
 use super::queue::Job;
 use super::segments::{DeadSegments, Segments};
 use super::{Completion, LogEntry, Shared};
@@ -361,8 +362,9 @@ impl Writer {
                 self.appending = number;
                 entries.iter().try_for_each(|entry| self.append(entry))
             }
-            Job::LogFrames(frames) => {
-                frames.iter().try_for_each(|frame| self.insert_log_frame(frame))
+            Job::LogFrames(frames, retained) => {
+                let mut retained = retained.into_iter();
+                frames.iter().try_for_each(|frame| self.insert_log_frame(frame, retained.next()))
             }
             Job::Truncate(from, done) => {
                 self.waiting.push_back(done);

@@ -6,7 +6,7 @@ use super::{
 };
 use crate::engine::LogEntry;
 use crate::engine::body::{Codec, StoredPart, decode_body};
-use crate::engine::log::{decode_entries, decode_position};
+use crate::engine::entries::{decode_entries, decode_position};
 use crate::engine::uncached::{Pace, ScrubError, UncachedFile};
 use crate::types::LogPosition;
 use bytes::{Buf, Bytes};

@@ -10,10 +10,10 @@ pub use frames::FoundFrame;
 
 use super::disk::synced::Synced;
 use super::disk::{Disk, RingName};
+use super::entries::decode_entries;
 use super::files::{LockedFile, failed, lock_shared};
 use super::frame::{FrameKind, Header};
 use super::journal::Reference;
-use super::log::decode_entries;
 use super::segments::{self, ManifestEntry};
 use super::sled_reader::{SEGMENT_BYTES, carve};
 use super::{LogEntry, Options, Span, journal};

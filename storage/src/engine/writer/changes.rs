@@ -4,12 +4,15 @@ use super::Writer;
 use crate::engine::body::{StoredPart, stored_bytes};
 use crate::engine::db_writer::DbWriter;
 use crate::engine::disk::{INSERTED_BYTES_MIN, RingName};
+use crate::engine::entries::{EncodedLogFrame, LogFrameBuilder, encode_position};
 use crate::engine::frame::{FrameKind, HEADER, Header};
+use crate::engine::journal::Retained;
 use crate::engine::location::FrameLocation;
-use crate::engine::log::{EncodedLogFrame, LogFrame, LogFrameBuilder, encode_position};
+use crate::engine::log::LogFrame;
 use crate::engine::{FrameId, LogEntry, Span, StateFrame};
 use crate::error::StorageError;
 use crate::types::LogPosition;
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Instant;
 
@@ -34,16 +37,22 @@ impl Writer {
     }
 
     pub(super) fn flush_packed(&mut self) -> Result<(), StorageError> {
-        self.packed.finish(self.compresses()).map_or(Ok(()), |frame| self.insert_log_frame(&frame))
+        self.packed
+            .finish(self.compresses())
+            .map_or(Ok(()), |frame| self.insert_log_frame(&frame, None))
     }
 
-    pub(super) fn insert_log_frame(&mut self, frame: &EncodedLogFrame) -> Result<(), StorageError> {
+    /// Inserts the frame, or only a reference if it is `retained`.
+    pub(super) fn insert_log_frame(
+        &mut self,
+        frame: &EncodedLogFrame,
+        retained: Option<Arc<Retained>>,
+    ) -> Result<(), StorageError> {
         let (begun, first, last) = (Instant::now(), frame.first, frame.last);
         let id = self.next_id();
         let committed = self.committed_within(last);
         let span = Span { first, last, ..Span::default() };
         let header = Header { committed, ..Header::new(FrameKind::Log, id, span) };
-        let retained = frame.retained.clone();
         let (slots, bytes) = match retained.as_ref().map(|it| it.reference) {
             Some(it) => (self.insert_run(RingName::Log, header, &[it.encode()])?, it.bytes),
             None => {

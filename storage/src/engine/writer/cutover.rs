@@ -4,11 +4,12 @@
 use super::Writer;
 use crate::engine::copy::DbCopy;
 use crate::engine::db_writer::DbWriter;
+use crate::engine::entries::encode_position;
 use crate::engine::headroom::free_space_for_switch;
 use crate::engine::incoming::ReadyDb;
 use crate::engine::journal::{self, Journal};
 use crate::engine::location::FrameLocation;
-use crate::engine::log::{LogFrame, encode_position};
+use crate::engine::log::LogFrame;
 use crate::error::StorageError;
 use std::collections::VecDeque;
 use std::sync::Arc;

@@ -2,8 +2,8 @@
 
 use super::Writer;
 use crate::engine::db_writer::DbWriter;
+use crate::engine::entries::LogFrameBuilder;
 use crate::engine::journal::{self, Journal};
-use crate::engine::log::LogFrameBuilder;
 use crate::engine::queue::Job;
 use crate::error::StorageError;
 use std::cell::Cell;
@@ -49,7 +49,7 @@ impl Writer {
             builder.push(&entry);
         }
         frames.extend(builder.finish(true));
-        self.pending.push_front(Job::LogFrames(frames));
+        self.pending.push_front(Job::LogFrames(frames, Vec::new()));
     }
 
     /// Chooses how the batch becomes durable, and ends the epoch first if that is needed.
@@ -58,7 +58,7 @@ impl Writer {
             return Ok(Commit::Db);
         }
         let bytes = self.journal_bytes();
-        let is_framed = matches!(self.pending.front(), Some(Job::LogFrames(_)));
+        let is_framed = matches!(self.pending.front(), Some(Job::LogFrames(..)));
         let retains = is_framed && self.is_worth_retaining(bytes) && self.prepare_retention();
         let may_copy = bytes <= COPIED_BATCH_BYTES_MAX;
         if !retains && !may_copy && self.pending.iter().all(Job::is_plain_write) {

@@ -8,10 +8,11 @@ use super::Writer;
 use crate::engine::body::stored_bytes;
 use crate::engine::db_writer::DbWriter;
 use crate::engine::disk::RingName;
+use crate::engine::entries::LogFrameBuilder;
 use crate::engine::frame::{FrameKind, Header};
 use crate::engine::headroom::Headroom;
 use crate::engine::journal::{Journal, JournalFile};
-use crate::engine::log::{LogFrame, LogFrameBuilder};
+use crate::engine::log::LogFrame;
 use crate::engine::queue::Job;
 use crate::engine::{Span, StorageFormat};
 use crate::error::StorageError;
@@ -152,10 +153,10 @@ impl Writer {
         }
         if retains {
             assert!(self.shared.directory.format().has_references(), "FORMAT lacks its flag");
-            let Some(Job::LogFrames(frames)) = self.pending.front_mut() else {
+            let Some(Job::LogFrames(frames, retained)) = self.pending.front_mut() else {
                 unreachable!("`choose_commit` retains only frames");
             };
-            journal.retain(offset, frames);
+            *retained = journal.retain(offset, frames);
         }
         if journal.has_references() {
             let total = self.pool.retained_bytes() + journal.bytes();

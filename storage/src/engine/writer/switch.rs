@@ -2,10 +2,11 @@
 
 use super::Writer;
 use crate::engine::db_writer::DbWriter;
+use crate::engine::entries::encode_position;
 use crate::engine::headroom::free_space_for_switch;
 use crate::engine::incoming::{IncomingDb, ReadyDb};
 use crate::engine::location::FrameLocation;
-use crate::engine::log::{LogFrame, encode_position};
+use crate::engine::log::LogFrame;
 use crate::engine::queue::SwitchPositions;
 use crate::error::StorageError;
 use std::sync::Arc;
