@@ -29,7 +29,8 @@ async fn put_all(cluster: &Cluster, member: usize, numbers: std::ops::Range<usiz
 async fn wait_format(cluster: &Cluster, member: usize, format: &str) {
     let path = cluster.members[member].data_dir.join("member/FORMAT");
     eventually(format, || async {
-        let is_stored = std::fs::read_to_string(&path).ok()? == format!("{format} journal\n");
+        let stored = std::fs::read_to_string(&path).ok()?.replace(" retained", "");
+        let is_stored = stored == format!("{format} journal\n");
         let reported = metric(cluster, member, "rusd_storage_format").await;
         (is_stored && reported == format.parse().ok()).then_some(())
     })

@@ -17,6 +17,7 @@ use rusd::pb::inspect::inspect_client::InspectClient;
 use rusd_testkit::client::{Client, channel};
 use rusd_testkit::cluster::Cluster;
 use rusd_testkit::swaps::{KEY, swap, uses_deltas, wait_for_delta, wait_for_purge};
+use rusd_testkit::values::incompressible;
 use rusd_testkit::{TEST_TIMEOUT, eventually, rusd, skipped};
 use std::path::{Path, PathBuf};
 use tonic::Code;
@@ -115,7 +116,8 @@ async fn the_only_member_goes_back_after_each_clean_stop() {
     cluster.start(0);
     cluster.wait_ready(0).await;
     assert!(cluster.terminate(0).await.success());
-    for last in ["writes", "nothing", "a defragmentation", "a start after a kill"] {
+    let kill = "a start after a kill";
+    for last in ["writes", "nothing", "a defragmentation", kill, "large values", "their recovery"] {
         cluster.members[0].binary = rusd();
         cluster.start(0);
         cluster.wait_ready(0).await;
@@ -133,6 +135,24 @@ async fn the_only_member_goes_back_after_each_clean_stop() {
                 cluster.kill(0);
                 cluster.start(0);
                 cluster.wait_ready(0).await;
+            }
+            "large values" | "their recovery" => {
+                // The log is purged meanwhile, which leaves dead references in sled.
+                for number in 0..70 {
+                    let value = incompressible((last, number), 200_000);
+                    let key = format!("large/{}", number % 3);
+                    Client::long_timeout(&url).put(key, value).await.expect("a put");
+                }
+                if last == "their recovery" {
+                    cluster.kill(0);
+                    cluster.members[0].binary.clone_from(&old);
+                    cluster.start(0);
+                    assert!(!cluster.wait_ready_or_exit(0).await, "it lacks the large values");
+                    assert!(cluster.log(0).contains("3 journal retained"), "{}", cluster.log(0));
+                    cluster.members[0].binary = rusd();
+                    cluster.start(0);
+                    cluster.wait_ready(0).await;
+                }
             }
             _ => {}
         }
