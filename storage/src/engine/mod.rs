@@ -14,6 +14,7 @@
 //! | | `journal`, `direct` | the write-ahead log (WAL), in which large entries stay |
 //! | | `disk`, `segments` | the Db and its durability rules; the segment files |
 //! | | `db_writer`, `incoming` | writes in any format; a Db that is being filled |
+//! | | `install` | the calls that install a snapshot |
 //! | | `checkpoint` | background syncs of the watermark file `SYNCED` |
 //! | encoding | `content`, `frame`, `body` | stored data types; a slot's bytes; compression |
 //! | | `entries` | the body of a log frame |
@@ -47,6 +48,7 @@ mod format;
 mod frame;
 mod headroom;
 mod incoming;
+mod install;
 mod journal;
 mod location;
 mod log;
@@ -100,7 +102,7 @@ use headroom::{DiskWatch, Headroom};
 use location::{FrameLocation, FrameLocations};
 use log::{LogFrame, LogView};
 use parking_lot::{Mutex, RwLock};
-use queue::{Job, Queue, SwitchPositions};
+use queue::{Job, Queue};
 use sections::ALL_REVISIONS;
 use std::collections::{HashMap, VecDeque};
 use std::ops::RangeInclusive;
@@ -578,55 +580,6 @@ impl Engine {
                 .map_err(|_| StorageError::Assertion("the writer thread panicked".into()))?;
         }
         self.shared().failure.borrow().clone().map_or(Ok(()), Err)
-    }
-
-    // ---- snapshot install
-
-    /// Creates a partial Db beside the current one, to be filled while a snapshot is received. What
-    /// an earlier attempt left is removed first.
-    pub fn begin_install(&self) -> Result<IncomingDb, StorageError> {
-        self.create_db(self.shared().directory.format().target() == StorageFormat::Segmented)
-    }
-
-    fn create_db(&self, has_segments: bool) -> Result<IncomingDb, StorageError> {
-        let shared = self.shared();
-        shared.directory.remove_partial(|| shared.current_db.load(Ordering::Acquire))?;
-        let number = shared.last_db.fetch_add(1, Ordering::Relaxed) + 1;
-        IncomingDb::create(
-            &shared.directory,
-            number,
-            &shared.options,
-            Arc::clone(&shared.next_id),
-            has_segments,
-        )
-    }
-
-    /// Preallocates the headroom of `incoming` while the current Db still exists.
-    ///
-    /// # Errors
-    /// The disk is too full for both.
-    pub fn reserve_for(&self, incoming: &IncomingDb) -> Result<(), StorageError> {
-        incoming.reserve(self.shared())
-    }
-
-    /// Makes `incoming` the current Db. The writer thread copies into it the vote, the floor
-    /// (`last`) and the log entries after `last`, syncs, durably renames the pointer file,
-    /// and removes the old Db. From then on the frame ids of `incoming` are valid and all
-    /// older ones aren't.
-    pub fn switch(&self, incoming: IncomingDb, last: LogPosition, done: Completion) {
-        self.switch_behind(incoming, last, Some(last), done);
-    }
-
-    /// Like [`Self::switch`] for a state up to `applied`, but the log begins after `floor`,
-    /// which may be older. Without one, the whole log is kept.
-    pub fn switch_behind(
-        &self,
-        incoming: IncomingDb,
-        applied: LogPosition,
-        floor: Option<LogPosition>,
-        done: Completion,
-    ) {
-        self.push(Job::Switch(Box::new(incoming), SwitchPositions { applied, floor }, done));
     }
 
     /// Stored bytes of the log: what a purge can free. A journal with retained frames counts whole.

@@ -1,12 +1,12 @@
 //! Reads the records of a journal, for a start, the scrub and a salvage.
 
+use super::retained::decode_frame;
 use super::{
     ENTRY, FRAME, GROWN_BYTES_MAX, HEADER, ITEM, JOURNAL_BYTES, JournalFile, JournalRef, POSITION,
     RecordId, Reference, VOTE,
 };
 use crate::engine::LogEntry;
-use crate::engine::body::{Codec, StoredPart, decode_body};
-use crate::engine::entries::{decode_entries, decode_position};
+use crate::engine::entries::decode_position;
 use crate::engine::uncached::{Pace, ScrubError, UncachedFile};
 use crate::types::LogPosition;
 use bytes::{Buf, Bytes};
@@ -147,22 +147,6 @@ impl JournalContents {
         }
         true
     }
-}
-
-/// The entries of a frame's item; `None` if it is malformed.
-pub(super) fn decode_frame(item: &Bytes) -> Option<Vec<LogEntry>> {
-    let first = decode_position(item.get(ITEM..ITEM + POSITION)?)?;
-    let mut rest = item.slice(ITEM + POSITION..);
-    let mut parts = Vec::new();
-    while !rest.is_empty() {
-        let codec = Codec::from_number(rest.try_get_u8().ok()?)?;
-        let length = rest.try_get_u32_le().ok()? as usize;
-        parts.push(StoredPart {
-            codec,
-            bytes: (length <= rest.len()).then(|| rest.split_to(length))?,
-        });
-    }
-    decode_entries(first.index, &decode_body(parts)?)
 }
 
 /// Whether the file predates the given record. Since that was written, the file has started with a

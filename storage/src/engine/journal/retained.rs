@@ -10,10 +10,10 @@
 //! | 20..28, 28..36 | offset and length of the frame's item in that file |
 //! | 36..40 | crc32c of the item |
 
-use super::read::decode_frame;
-use super::{GROWN_BYTES_MAX, JournalFile};
+use super::{GROWN_BYTES_MAX, ITEM, JournalFile, POSITION};
 use crate::engine::LogEntry;
-use crate::engine::body::{Codec, StoredPart};
+use crate::engine::body::{Codec, StoredPart, decode_body};
+use crate::engine::entries::{decode_entries, decode_position};
 use crate::engine::files::failed;
 use crate::error::StorageError;
 use bytes::{Buf, BufMut, Bytes};
@@ -89,6 +89,22 @@ impl Retained {
             detail: "its checksum does not match".into(),
         }
     }
+}
+
+/// The entries of a frame's item; `None` if it is malformed.
+pub(super) fn decode_frame(item: &Bytes) -> Option<Vec<LogEntry>> {
+    let first = decode_position(item.get(ITEM..ITEM + POSITION)?)?;
+    let mut rest = item.slice(ITEM + POSITION..);
+    let mut parts = Vec::new();
+    while !rest.is_empty() {
+        let codec = Codec::from_number(rest.try_get_u8().ok()?)?;
+        let length = rest.try_get_u32_le().ok()? as usize;
+        parts.push(StoredPart {
+            codec,
+            bytes: (length <= rest.len()).then(|| rest.split_to(length))?,
+        });
+    }
+    decode_entries(first.index, &decode_body(parts)?)
 }
 
 impl fmt::Debug for Retained {
