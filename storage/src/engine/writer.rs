@@ -49,6 +49,9 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
+/// A larger batch that cannot be retained syncs the Db instead. The journal would write it twice
+/// and save few syncs, since every few such batches reach sled's limit anyway.
+const COPIED_BATCH_BYTES_MAX: usize = 192 << 10;
 /// While frames are retained, two checkpoints are this many of the journal's syncs apart. Each
 /// takes two syncs, so a slow disk would otherwise spend most of its time on them.
 const CHECKPOINT_SPACING_SYNCS: u32 = 8;
@@ -84,6 +87,8 @@ pub struct Writer {
     pub(super) journal: Option<Journal>,
     /// Its other files.
     pub(super) pool: JournalPool,
+    /// The bytes of the large batches since the pool last got a new file.
+    large_bytes_since_new_file: u64,
     /// When the spares that only a heavy load needs are removed, unless it goes on.
     spares_expire: Option<Instant>,
     /// The previous run's journal, which must stay while the Db names it.
@@ -125,6 +130,7 @@ impl Writer {
             framed: VecDeque::new(),
             journal: None,
             pool: JournalPool::default(),
+            large_bytes_since_new_file: 0,
             spares_expire: None,
             replayed: None,
             postponed: VecDeque::new(),

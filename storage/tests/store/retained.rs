@@ -151,6 +151,19 @@ fn a_large_entry_is_written_once_and_survives_kills() {
     assert_log(&disks.open_with(read_only).expect("it opens").0, 0..12);
 }
 
+/// A second file would cost it more than the copies in sled do.
+#[test]
+fn a_member_that_writes_little_needs_one_journal() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let (engine, _) =
+        Engine::open(directory.path(), Options::default(), &mut |_| Ok(())).expect("new");
+    engine.enable_journal(directory.path(), 7).expect("a journal");
+    append(&engine, 0..20);
+    assert_eq!(journals(directory.path()).len(), 1);
+    append(&engine, 20..40);
+    assert_eq!(journals(directory.path()).len(), 2);
+}
+
 #[test]
 fn a_clean_shutdown_leaves_all_in_the_member_directory() {
     let (disks, engine) = Disks::filled(9, 0);
@@ -295,7 +308,8 @@ fn a_tool_finds_the_journals_without_the_flag() {
 #[test]
 fn slow_a_long_log_takes_a_limited_number_of_descriptors() {
     let (_disks, engine) = Disks::filled(0, 0);
-    let small = |index| LogEntry { position: at(index), body: incompressible(index, 999).into() };
+    let small =
+        |index| LogEntry { position: at(index), body: incompressible(index, 17_000).into() };
     // Each truncation ends an epoch, and so takes another file.
     for index in 0..270 {
         wait(|done| engine.append(vec![small(index)], done));

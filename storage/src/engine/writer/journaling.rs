@@ -1,6 +1,6 @@
 //! Chooses how a batch becomes durable, writes it to the journal, and ends the journal's epochs.
 
-use super::Writer;
+use super::{COPIED_BATCH_BYTES_MAX, Writer};
 use crate::engine::db_writer::DbWriter;
 use crate::engine::entries::LogFrameBuilder;
 use crate::engine::journal::{self, Journal};
@@ -12,9 +12,6 @@ use std::time::Instant;
 /// A batch with at least this many bytes of entries is compressed before it is journaled. Smaller
 /// ones would make small frames, and the disk syncs them about as fast uncompressed.
 const COMPRESSED_BATCH_BYTES: usize = 32 << 10;
-/// A larger batch that cannot be retained syncs the Db instead. The journal would write it twice
-/// and save few syncs, since every few such batches reach sled's limit anyway.
-const COPIED_BATCH_BYTES_MAX: usize = 192 << 10;
 
 /// Which file's sync makes a batch durable.
 pub(super) enum Commit {

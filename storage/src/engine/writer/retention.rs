@@ -4,7 +4,7 @@
 //! `docs/internals/decisions.md` has the crash argument. The sizes here follow
 //! [`crate::engine::Options::segment_bytes`], so that small tests reach them too.
 
-use super::Writer;
+use super::{COPIED_BATCH_BYTES_MAX, Writer};
 use crate::engine::body::stored_bytes;
 use crate::engine::db_writer::DbWriter;
 use crate::engine::disk::RingName;
@@ -25,7 +25,7 @@ const LARGE_DIVISOR: u64 = 512;
 /// Even a test with tiny segments has batches that are not large.
 const LARGE_BYTES_MIN: u64 = 200;
 /// An epoch retains frames once its large batches have this share of a segment, which is 128 KiB.
-/// So a member that writes little needs only one journal.
+/// So a rare large batch does not keep a file of small ones.
 const RETAINING_DIVISOR: u64 = 32;
 /// An epoch with retained frames has at least two segments and at most sixteen: 8 to 64 MiB.
 const EPOCH_SEGMENTS: [u64; 2] = [2, 16];
@@ -38,12 +38,12 @@ const EPOCH_LOG_DIVISOR: u64 = 16;
 /// Nothing more is retained while the log refers to this many files. Only a long log of mostly
 /// small batches gets there.
 const RETAINED_FILES_MAX: usize = 256;
-/// The spares may have this many segments, which is twice what a routine purge frees.
-const SPARE_SEGMENTS: u64 = 8;
+/// The spares may have this many segments, which is what a routine purge frees.
+const SPARE_SEGMENTS: u64 = 4;
 /// Under a heavy load a purge frees more, so the spares may have this many until no file has been
 /// filled for some time.
 const BUSY_SPARE_SEGMENTS: u64 = 64;
-const BUSY_SPARE_TIME: Duration = Duration::from_secs(5);
+const BUSY_SPARE_TIME: Duration = Duration::from_secs(1);
 /// A shutdown copies entries that are not applied for this much longer, and then leaves them in
 /// their journals.
 const ABSORB_UNAPPLIED_TIME: Duration = Duration::from_secs(4);
@@ -83,8 +83,13 @@ impl Writer {
         let (bytes, bytes_min) = (bytes as u64, self.retaining_bytes());
         let is_worth =
             |journal: &Journal| bytes >= bytes_min || journal.is_mostly_large(bytes, 0, bytes_min);
+        // Filling a new file costs 1 MiB, so a segment of large batches must come first.
+        let justifies_file = self.large_bytes_since_new_file + bytes
+            >= self.shared.options.segment_bytes
+            || bytes > COPIED_BATCH_BYTES_MAX as u64;
         self.is_large(bytes)
             && self.journal.as_ref().is_some_and(is_worth)
+            && (justifies_file || self.pool.files() > self.pool.retained_files())
             && self.shared.directory.format().target() == StorageFormat::Segmented
             && !self.is_tight()
             && self.pool.retained_files() < RETAINED_FILES_MAX
@@ -106,6 +111,7 @@ impl Writer {
                 }
                 let spare = JournalFile::create(&journal_dir, shared.journal_ids.next());
                 writer.pool.add_spare(spare.map_err(|error| error.to_string())?);
+                writer.large_bytes_since_new_file = 0;
             }
             let directory = &shared.directory;
             if !directory.format().has_references() {
@@ -150,6 +156,7 @@ impl Writer {
         let Some(journal) = &mut self.journal else { return };
         if is_large {
             journal.count_large(bytes);
+            self.large_bytes_since_new_file += bytes;
         }
         if retains {
             assert!(self.shared.directory.format().has_references(), "FORMAT lacks its flag");
@@ -190,9 +197,9 @@ impl Writer {
 
     /// Removes the spares beyond `bytes_max`. With 0, an empty journal also gives back its growth.
     pub(super) fn trim_journals(&mut self, bytes_max: u64) {
-        let retaining = self.journal.as_ref().filter(|it| it.has_references()).map(Journal::bytes);
+        let needs_spare = self.journal.as_ref().is_some_and(Journal::has_references);
         self.reporting_stalls(|writer| {
-            writer.pool.trim(bytes_max, retaining.is_some() || bytes_max > 0);
+            writer.pool.trim(bytes_max, needs_spare || bytes_max > 0);
             writer.journal.iter_mut().filter(|_| bytes_max == 0).for_each(Journal::shrink);
         });
         self.publish_journal_usage();
