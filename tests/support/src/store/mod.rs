@@ -148,8 +148,9 @@ impl Member {
         let answers = Arc::new(ResultCollector::default());
         let opened = open(directory, options, answers.clone())
             .map_err(|error| format!("it does not open: {error}"))?;
-        // As in production, each journal of a store gets a unique id.
-        let id = u64::from(std::process::id()) << 32 | JOURNALS.fetch_add(1, Ordering::Relaxed);
+        // As in production, each run has its own ids. The engine counts its files in the low bits.
+        let run = u64::from(std::process::id()) << 18 | JOURNALS.fetch_add(1, Ordering::Relaxed);
+        let id = run << 24;
         opened
             .engine
             .enable_journal(directory, id)
