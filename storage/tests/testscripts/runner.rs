@@ -147,6 +147,9 @@ impl Runner {
     }
 
     /// `repeat TIMES KEY VALUE` puts a key several times. `%` stands for the number of the round.
+    ///
+    /// Each put waits until it is durable. Otherwise the timing would decide which entries share a
+    /// batch, and a large batch takes a few more bytes because it stays in the journal.
     async fn repeat(&mut self, words: &mut Args<'_>) -> String {
         let (times, key, value) = (words.number::<u64>(), words.next(), words.next());
         let mut last = String::new();
@@ -157,7 +160,10 @@ impl Runner {
                 value.replace('%', &round.to_string())
             );
             let put = commands::put(&mut Args::of(&line));
-            last = show::result(&self.member().apply(Kind::Put(put)).await);
+            let (report, durable) = tokio::sync::oneshot::channel();
+            let report = move || report.send(()).expect("the script waits");
+            last = show::result(&self.member().apply_then(Kind::Put(put), report).await);
+            durable.await.expect("no disk error");
         }
         last
     }
