@@ -4,8 +4,9 @@
 CARGO ?= cargo
 export CARGO
 comma := ,
-# Always the whole workspace: with `-p` or `cargo build` the dependencies get other features, and
-# everything is compiled again. Any integration test also builds target/debug/rusd.
+# The second package gives the dependencies the features that they have in the tests.
+debug_packages = -p rusd -p rusd-test-features --features rusd-test-features/tests
+# Any integration test of the root package also builds target/debug/rusd.
 cargo_test = $(CARGO) test --workspace --no-fail-fast
 # The test binaries of `make test`. scripts/suites.sh finds all others by their paths.
 quick_tests = quick tidy store testscripts handshakes go_samples
@@ -20,7 +21,7 @@ run: debug ## start one member on http://localhost:2379, until Ctrl-C
 	target/debug/rusd
 
 debug: ## an unoptimized binary, target/debug/rusd, which the tests reuse
-	$(cargo_test) --test tidy --no-run
+	$(CARGO) build --bin rusd $(debug_packages)
 
 build: ## the release binary, target/release/rusd; QUICK=1 runs slower, but rebuilds much faster
 	$(CARGO) build --release --bin rusd $(if $(QUICK),--config .cargo/quick.toml)

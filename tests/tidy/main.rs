@@ -9,11 +9,13 @@
 //! | `released_api` | what the last release exported still compiles |
 //! | `documents` | links, paths, log lines, metrics and figures in documents |
 //! | `suites` | every test has a runner, and the commands that name one exist |
+//! | `features` | all debug builds share their dependencies |
 //! | `simulated` | each flag and command is in a simulated seed, or has a reason |
 //! | `planted` | the patches that plant bugs still apply |
 
 mod circles;
 mod documents;
+mod features;
 mod layers;
 mod messages;
 mod planted;
