@@ -49,33 +49,13 @@ pub use metrics::PeerMetrics;
 pub use peer_admission::{Fenced, MembershipView};
 pub use rusd_transport::limits::{MAX_REQUEST_BYTES, RECEIVE_LIMIT_BYTES};
 pub use rusd_transport::timeouts::{self, Timeouts};
+pub use rusd_transport::versions::{OLDEST_PROTOCOL_VERSION, PROTOCOL_VERSION, protocol};
 pub use service::Service;
 pub use transfer::fetch_state;
 pub use voting::UNJOINED_VOTER;
 
 /// Descriptors of `rusd.peer`, for gRPC reflection.
 pub const FILE_DESCRIPTOR_SET: &[u8] = include_bytes!("generated/peer_descriptor.bin");
-
-/// The newest peer protocol version of this release. It also covers the commands in the log:
-/// `rusd_storage::command::since` lists what each version added.
-pub const PROTOCOL_VERSION: u32 = 7;
-
-/// The oldest supported version. Members without a common version reject each other.
-pub const OLDEST_PROTOCOL_VERSION: u32 = 1;
-
-/// The oldest and newest peer protocol version that this process advertises.
-/// `RUSD_TEST_PROTOCOL=OLDEST-NEWEST` overrides them, so that a test can mix future releases; the
-/// actual protocol stays the same.
-pub fn protocol() -> (u32, u32) {
-    static ANNOUNCED: std::sync::OnceLock<(u32, u32)> = std::sync::OnceLock::new();
-    *ANNOUNCED.get_or_init(|| {
-        let text = std::env::var("RUSD_TEST_PROTOCOL").unwrap_or_default();
-        let announced = text
-            .split_once('-')
-            .and_then(|(oldest, newest)| Some((oldest.parse().ok()?, newest.parse().ok()?)));
-        announced.unwrap_or((OLDEST_PROTOCOL_VERSION, PROTOCOL_VERSION))
-    })
-}
 
 const _: () = assert!(
     rusd_storage::command::GRANTS_SINCE <= PROTOCOL_VERSION

@@ -154,7 +154,7 @@ async fn check_compatible(
     id: u64,
 ) -> Result<(), BootstrapError> {
     let (oldest, newest) = remote.protocol.ok_or(BootstrapError::NotRusd)?;
-    let (our_oldest, our_newest) = rusd_network::protocol();
+    let (our_oldest, our_newest) = rusd_transport::versions::protocol();
     if oldest.max(our_oldest) > newest.min(our_newest) {
         return Err(BootstrapError::Incompatible);
     }

@@ -57,7 +57,7 @@ pub const BOUND_HEADER: &str = "X-Rusd-Bound";
 /// Returns this release's value of [`PROTOCOL_HEADER`]. `oldest_reader` is the oldest protocol that
 /// can read the cluster's log.
 pub fn protocol_header(oldest_reader: u32) -> String {
-    let (oldest, newest) = rusd_network::protocol();
+    let (oldest, newest) = rusd_transport::versions::protocol();
     format!("{}-{newest}", oldest.max(oldest_reader))
 }
 

@@ -9,7 +9,7 @@
 //!
 //! A [`Stream`] hides the underlying socket and TLS. Nothing here knows HTTP, gRPC, clients or
 //! members, except the constants of [`limits`], which all HTTP code shares, and the peers'
-//! [`timeouts`], which the configuration needs too.
+//! [`timeouts`] and [`versions`], which the configuration and a member's identity need too.
 
 mod cork;
 mod dial;
@@ -24,6 +24,7 @@ mod target;
 mod tcp;
 pub mod timeouts;
 pub mod tls;
+pub mod versions;
 
 pub use cork::Cork;
 pub use dial::{Dialer, port_is_closed, port_is_open, slow_lookup};
