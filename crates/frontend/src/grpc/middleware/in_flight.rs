@@ -6,6 +6,7 @@
 //! could never release it. So are the RPCs that an operator needs to find and stop a noisy client.
 
 use super::body::{MeteredRequest, RequestBody};
+use super::collect::Collector;
 use super::services::{CallFuture, Services};
 use crate::grpc::Api;
 use http::Request;
@@ -51,7 +52,7 @@ pub fn call(
             api.server.limits.has(Kind::User).then(|| Credentials::from_http(&request));
         match begin(api, credentials, caller.as_deref()).await {
             Ok(permits) => {
-                let mut response = services.call(request).await?;
+                let mut response = services.call(request.map(Collector::new)).await?;
                 response.extensions_mut().insert(Arc::new(permits));
                 Ok(response)
             }

@@ -215,7 +215,7 @@ impl Middleware {
                 let request =
                     request.map(|body| MeteredRequest::new(body, self.metrics.clone(), None, None));
                 return ResponseFuture::from_service(
-                    self.services.call(request),
+                    self.services.call(request.map(Collector::new)),
                     None,
                     None,
                     None,
@@ -318,7 +318,7 @@ fn dispatch(
 ) -> (CallFuture, bool) {
     let (mut head, body) = request.into_parts();
     let Some(method) = DirectMethod::of(&head).filter(|_| body.is_from_connection()) else {
-        return (services.call(Request::from_parts(head, body)), false);
+        return (services.call(Request::from_parts(head, Collector::new(body))), false);
     };
     let mut body = Collector::new(body);
     let try_direct =

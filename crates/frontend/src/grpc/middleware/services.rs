@@ -1,12 +1,12 @@
 //! Routes RPCs to services. KV and Lease are called directly; the others go through tonic's router,
 //! which allocates a string for each path.
 
+use super::body::{MeteredRequest, RequestBody};
+use super::collect::Collector;
 use crate::grpc::direct::{ENCODE_BYTES_MAX, REQUEST_BYTES_MAX};
 use crate::grpc::{Api, range};
-use bytes::Bytes;
 use futures::future::BoxFuture;
 use http::{Request, Response};
-use http_body::Body;
 use pb::etcdserverpb::auth_server::AuthServer;
 use pb::etcdserverpb::cluster_server::ClusterServer;
 use pb::etcdserverpb::kv_server::KvServer;
@@ -98,12 +98,9 @@ impl Services {
         &self.api
     }
 
-    /// Calls the service that the path names.
-    pub fn call<B>(&self, request: Request<B>) -> CallFuture
-    where
-        B: Body<Data = Bytes> + Send + 'static,
-        B::Error: Into<Box<dyn std::error::Error + Send + Sync>> + Send,
-    {
+    /// Calls the service that the path names. It takes one type of body, because each further type
+    /// would compile all methods of KV and Lease again.
+    pub fn call(&self, request: Request<Collector<MeteredRequest<RequestBody>>>) -> CallFuture {
         let path = request.uri().path();
         if path == range::PATH {
             let (api, codec) = (
