@@ -4,8 +4,6 @@
 CARGO ?= cargo
 export CARGO
 comma := ,
-# The second package gives the dependencies the features that they have in the tests.
-debug_packages = -p rusd -p rusd-test-features --features rusd-test-features/tests
 # Any integration test of the root package also builds target/debug/rusd.
 cargo_test = $(CARGO) test --workspace --no-fail-fast
 # The test binaries of `make test`. scripts/suites.sh finds all others by their paths.
@@ -21,10 +19,10 @@ run: debug ## start one member on http://localhost:2379, until Ctrl-C
 	target/debug/rusd
 
 debug: ## an unoptimized binary, target/debug/rusd, which the tests reuse
-	$(CARGO) build --bin rusd $(debug_packages)
+	$(CARGO) build --bin rusd
 
 build: ## the release binary, target/release/rusd; QUICK=1 runs slower, but rebuilds much faster
-	$(CARGO) build --release --bin rusd $(if $(QUICK),--config .cargo/quick.toml)
+	$(CARGO) build --release -p rusd --bin rusd $(if $(QUICK),--config .cargo/quick.toml)
 
 test: ## every service, failover and the store; needs only Rust and a C compiler
 	$(cargo_test) $(quick_tests:%=--test %) -- --skip ::slow_

@@ -41,7 +41,7 @@ profdata=$sysroot/lib/rustlib/$host/bin/llvm-profdata
 # Builds $built with these further flags for all crates, given as the items of a TOML array. Unlike
 # another cargo profile, they leave the names of symbols alone, by which PGO finds its functions.
 compile() {
-    "${build[@]}" --profile shipped --locked --bin rusd --target "$target" \
+    "${build[@]}" --profile shipped --locked -p rusd --bin rusd --target "$target" \
         --config "target.$target.rustflags=[$1]" ${link[@]+"${link[@]}"}
 }
 

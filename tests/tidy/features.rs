@@ -1,11 +1,11 @@
 //! All debug builds give the dependencies the same features. `tests/features` says why.
 
-use crate::source::{read, root};
+use crate::source::root;
 use std::collections::BTreeSet;
 use std::process::Command;
 
 /// The crates that do not name `rusd-test-features`.
-const APART: [&str; 4] = ["rusd-proto", "rusd-sim-preload", "rusd-test-features", "rusd-watch"];
+const APART: [&str; 3] = ["rusd-proto", "rusd-sim-preload", "rusd-test-features"];
 
 /// Returns each package of the tree with its features.
 fn tree(options: &str) -> BTreeSet<String> {
@@ -20,9 +20,6 @@ fn tree(options: &str) -> BTreeSet<String> {
 
 #[test]
 fn slow_every_debug_build_chooses_the_same_features() {
-    let makefile = read("Makefile");
-    let debug = makefile.lines().find_map(|line| line.strip_prefix("debug_packages = "));
-    let debug = debug.expect("the packages of `make debug`");
     let members = tree("--workspace --depth=0");
     let members = members.iter().filter_map(|line| line.split(' ').next());
     let members: Vec<&str> = members.filter(|name| !APART.contains(name)).collect();
@@ -31,7 +28,8 @@ fn slow_every_debug_build_chooses_the_same_features() {
     for edges in ["--edges=normal,no-proc-macro", "--edges=normal,build"] {
         let shared = tree(&format!("--workspace {edges},dev"));
         let tests = members.iter().map(|name| format!("-p {name} {edges},dev"));
-        for options in tests.chain([format!("{debug} {edges}")]) {
+        // Without a package, cargo selects what `cargo run` does.
+        for options in tests.chain([edges.to_owned()]) {
             let mut own = tree(&options);
             own.retain(|line| !line.starts_with("rusd") && !shared.contains(line));
             assert!(own.is_empty(), "{options}: tests/features lacks features of {own:?}");
