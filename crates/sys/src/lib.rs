@@ -12,6 +12,7 @@
 
 mod error_text;
 pub mod heap;
+mod huge_page;
 #[cfg(target_os = "linux")]
 mod linux;
 #[cfg(target_os = "macos")]
@@ -26,6 +27,7 @@ mod tests;
 compile_error!("rusd runs on Linux and macOS only; see docs/platforms.md");
 
 pub use error_text::os_error_text;
+pub use huge_page::HugePage;
 #[cfg(target_os = "linux")]
 use linux::Linux as Native;
 #[cfg(target_os = "macos")]
@@ -82,6 +84,9 @@ pub trait System: Sync {
     fn open_direct(&self, _path: &Path) -> io::Result<File> {
         Err(unsupported("direct I/O"))
     }
+
+    /// Asks for huge pages in a mapping that has not been written yet.
+    fn prefer_huge_pages(&self, _memory: &memmap2::MmapMut) {}
 
     /// Opens a file for reads that bypass the page cache. They must be whole, aligned sectors.
     fn open_uncached(&self, _path: &Path) -> io::Result<File> {

@@ -4,6 +4,7 @@
 //! Direct writes must be whole sectors from aligned memory. So the last partial sector is kept here
 //! and rewritten with the next record.
 
+use rusd_sys::HugePage;
 use std::fs::File;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
@@ -14,24 +15,52 @@ const SECTOR_SIZES: [usize; 2] = [512, 4096];
 const ALIGNMENT: usize = 4096;
 /// A larger record is written in pieces of this size.
 pub const WRITE_BYTES_MAX: usize = 1 << 20;
+/// A write of this size goes through a huge page. A member with only smaller ones saves its 2 MiB.
+const CONTIGUOUS_BYTES_MIN: usize = 128 << 10;
+
+const _: () = assert!(WRITE_BYTES_MAX <= HugePage::BYTES);
 
 /// A preallocated file that is repeatedly overwritten sequentially from its start.
 pub struct DirectWriter {
     file: File,
     sector: usize,
-    /// The last write, at an aligned address. It starts on a sector boundary.
-    buffer: Vec<u8>,
+    buffers: Buffers,
     /// File offset of the next record, which continues the sector in [`Self::tail`].
     end: u64,
     /// The used part of the last record's final sector.
     tail: Vec<u8>,
 }
 
+/// Memory for the next write. Nothing in it is needed afterwards.
+#[derive(Default)]
+struct Buffers {
+    small: Vec<u8>,
+    large: Option<HugePage>,
+}
+
+impl Buffers {
+    /// Returns `bytes` at an aligned address.
+    fn get(&mut self, bytes: usize) -> &mut [u8] {
+        if bytes >= CONTIGUOUS_BYTES_MIN {
+            self.large = self.large.take().or_else(|| HugePage::new().ok());
+            if let Some(page) = &mut self.large {
+                return &mut page.bytes_mut()[..bytes];
+            }
+        }
+        if self.small.len() < bytes + ALIGNMENT {
+            self.small = vec![0; bytes.next_power_of_two() + ALIGNMENT];
+        }
+        let start = self.small.as_ptr().align_offset(ALIGNMENT);
+        &mut self.small[start..start + bytes]
+    }
+}
+
 impl DirectWriter {
     /// Returns `None` if the file system lacks direct I/O. The file's first sector must be zeroed.
     pub fn open(path: &Path) -> Option<Self> {
         let file = rusd_sys::system().open_direct(path).ok()?;
-        let mut direct = Self { file, sector: 0, buffer: Vec::new(), end: 0, tail: Vec::new() };
+        let buffers = Buffers::default();
+        let mut direct = Self { file, sector: 0, buffers, end: 0, tail: Vec::new() };
         for sector in SECTOR_SIZES {
             direct.sector = sector;
             if direct.write([&[0][..]].into_iter(), 1, 0, &|| ()).is_ok() {
@@ -69,11 +98,7 @@ impl DirectWriter {
         let mut filled = self.tail.len();
         let mut offset = at - filled as u64;
         let size = (filled + bytes).next_multiple_of(self.sector).min(WRITE_BYTES_MAX);
-        if self.buffer.len() < size + ALIGNMENT {
-            self.buffer = vec![0; size.next_power_of_two() + ALIGNMENT];
-        }
-        let aligned = self.buffer.as_ptr().align_offset(ALIGNMENT);
-        let sectors = &mut self.buffer[aligned..aligned + size];
+        let sectors = self.buffers.get(size);
         sectors[..filled].copy_from_slice(&self.tail);
         for mut piece in pieces {
             while !piece.is_empty() {

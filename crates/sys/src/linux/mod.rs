@@ -56,6 +56,11 @@ impl System for Linux {
         File::options().write(true).custom_flags(libc::O_DIRECT).open(path)
     }
 
+    fn prefer_huge_pages(&self, memory: &memmap2::MmapMut) {
+        // A kernel without transparent huge pages refuses, and gives ordinary ones.
+        let _ = memory.advise(memmap2::Advice::HugePage);
+    }
+
     fn open_uncached(&self, path: &Path) -> io::Result<File> {
         File::options().read(true).custom_flags(libc::O_DIRECT).open(path)
     }
