@@ -524,6 +524,11 @@ impl Engine {
         }
     }
 
+    /// Bytes of journals that hold nothing, and that [`Self::relocate`] frees too.
+    pub fn spare_journal_bytes(&self) -> u64 {
+        self.shared().journal_usage.surplus_bytes.load(Ordering::Relaxed)
+    }
+
     fn has_segments(&self) -> bool {
         self.shared().disk.read().segments().is_some()
     }

@@ -226,6 +226,23 @@ fn purged_journals_are_reused_or_removed() {
     assert_eq!(journals(disks.wal.path()).len(), 1, "files of the killed run are left");
 }
 
+/// The server defragments because of the spares, and would do so for ever if they stayed.
+#[test]
+fn a_defragmentation_frees_the_spare_journals() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let (engine, _) =
+        Engine::open(directory.path(), Options::default(), &mut |_| Ok(())).expect("new");
+    engine.enable_journal(directory.path(), 7).expect("a journal");
+    append(&engine, 0..200);
+    apply(&engine, 199);
+    wait(|done| engine.purge(at(198), done));
+    wait(|done| engine.append(Vec::new(), done));
+    assert!(engine.spare_journal_bytes() >= 8 << 20, "{}", engine.spare_journal_bytes());
+    engine.relocate(&|_| ()).expect("a healthy disk");
+    assert!(engine.spare_journal_bytes() <= 1 << 20, "{}", engine.spare_journal_bytes());
+    assert_log(&engine, 199..200);
+}
+
 #[test]
 fn references_survive_a_truncation_and_a_defragmentation() {
     let (disks, engine) = Disks::filled(5, 0);

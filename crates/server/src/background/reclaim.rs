@@ -31,6 +31,9 @@ const QUEUED_FREES_TIMEOUT: Duration = Duration::from_secs(3);
 const INEFFECTIVE_COOLDOWN: Duration = Duration::from_secs(30);
 /// Slack allowed above 1.5 times the file's live size; a quarter of it when disk space is low.
 const SPARE_BYTES: u64 = 32 << 20;
+/// With this many bytes of spare journals the slack is halved, because they may take the other
+/// half. A defragmentation frees them too, so they cause only one.
+const SPARE_JOURNAL_BYTES: u64 = 4 << 20;
 
 /// Defragments in the background when much of the file is unused, or to convert the storage format.
 /// It is throttled to limit the impact on requests.
@@ -52,7 +55,7 @@ pub async fn run(server: &Server) {
         let is_due = if is_busy && !is_tight {
             is_severely_fragmented(expected_usage(before, peak_bytes))
         } else {
-            is_fragmented(before, server.engine.is_low())
+            is_fragmented(before, server.engine.spare_journal_bytes(), server.engine.is_low())
         };
         // The copy must be made while it still fits.
         last = last.filter(|last| !is_tight || last.failed || last.ineffective);
@@ -155,9 +158,15 @@ fn is_severely_fragmented(usage: Usage) -> bool {
     usage.file_bytes > 3 * usage.frame_bytes + BUSY_SPARE_BYTES
 }
 
-fn is_fragmented(usage: Usage, disk_is_low: bool) -> bool {
-    usage.file_bytes
-        > usage.frame_bytes / 2 * 3 + if disk_is_low { SPARE_BYTES / 4 } else { SPARE_BYTES }
+fn is_fragmented(usage: Usage, spare_journal_bytes: u64, disk_is_low: bool) -> bool {
+    let slack = if disk_is_low {
+        SPARE_BYTES / 4
+    } else if spare_journal_bytes >= SPARE_JOURNAL_BYTES {
+        SPARE_BYTES / 2
+    } else {
+        SPARE_BYTES
+    };
+    usage.file_bytes > usage.frame_bytes / 2 * 3 + slack
 }
 
 /// Runs a defragmentation on a thread that may block.
@@ -289,6 +298,15 @@ mod tests {
             is_severely_fragmented(expected_usage(SEVERELY_FRAGMENTED, peak_mib << 20))
         };
         assert_eq!([100, 200, 400].map(is_due), [true, false, true]);
+    }
+
+    #[test]
+    fn the_file_and_the_spare_journals_share_their_slack() {
+        let usage = Usage { frame_bytes: 2 << 20, file_bytes: 24 << 20 };
+        let is_due = |spare_mib: u64| is_fragmented(usage, spare_mib << 20, false);
+        assert_eq!([0, 1, 8].map(is_due), [false, false, true]);
+        let smallest = Usage { frame_bytes: 0, file_bytes: 16 << 20 };
+        assert!(!is_fragmented(smallest, 256 << 20, false), "a copy would be no smaller");
     }
 
     #[test]
