@@ -24,12 +24,16 @@ impl KeyRange {
     /// Parses a watch request's (key, range_end) as etcd does: an empty key means `\0`, an empty
     /// end means the single key, and an end of `\0` means all keys from `key` on. `None` if the
     /// range is empty (`mvcc: watcher range is empty`).
+    ///
+    /// It copies the keys, because a slice of the request would keep its whole buffer alive.
     pub fn from_request(key: Bytes, range_end: Bytes) -> Option<Self> {
-        let key = if key.is_empty() { Bytes::from_static(&[0]) } else { key };
+        let key = Bytes::copy_from_slice(if key.is_empty() { &[0] } else { &key });
         match range_end.as_ref() {
             [] => Some(Self::Point(key)),
             [0] => Some(Self::Span(key, RangeEnd::Open)),
-            end if key.as_ref() < end => Some(Self::Span(key, RangeEnd::Before(range_end))),
+            end if key.as_ref() < end => {
+                Some(Self::Span(key, RangeEnd::Before(Bytes::copy_from_slice(end))))
+            }
             _ => None,
         }
     }
@@ -50,6 +54,13 @@ mod tests {
 
     fn request(key: &'static [u8], end: &'static [u8]) -> Option<KeyRange> {
         KeyRange::from_request(Bytes::from_static(key), Bytes::from_static(end))
+    }
+
+    #[test]
+    fn a_range_does_not_keep_the_buffer_of_its_request() {
+        let buffer = Bytes::from(b"ab".repeat(4096));
+        let _range = KeyRange::from_request(buffer.slice(..1), buffer.slice(1..2));
+        assert!(buffer.is_unique());
     }
 
     #[test]

@@ -74,6 +74,8 @@ impl<T> WatcherIndex<T> {
         match members.binary_search_by_key(&serial, |(serial, _)| *serial) {
             Ok(at) => members[at].1 = member,
             Err(at) => {
+                // Most groups never get a second member, and a vector would begin with four.
+                members.reserve_exact(usize::from(members.is_empty()));
                 members.insert(at, (serial, member));
                 self.len += 1;
             }
