@@ -35,6 +35,9 @@ const HELD_BYTES: usize = (CHUNKS_AHEAD + 3) * CHUNK_BYTES + MIN_READ_BATCH_BYTE
 /// A paginated response up to this size is buffered, so that the likely next page is read ahead
 /// with it (`mvcc/readahead.rs`).
 const PAGE_BYTES: usize = 16 << 20;
+/// Only small values are read ahead. So a page with more bytes than this for each key of its limit
+/// is streamed, and the client receives its beginning while the rest is read.
+const PAGE_BYTES_PER_KEY: usize = 4 << 10;
 /// A gRPC message starts with a compression flag (0 here) and its length.
 const PREFIX_BYTES: usize = 5;
 
@@ -145,11 +148,7 @@ pub async fn find(api: &Api, range: Range, allow_chunked: bool) -> Result<RangeO
     let as_read = !range.keys_only && !whole;
     let (wanted, limit) =
         (Range { limit: if whole { 0 } else { range.limit }, ..range.clone() }, range.limit);
-    let large = match (as_read, range.limit > 0) {
-        (false, _) => usize::MAX,
-        (true, false) => LARGE_BYTES,
-        (true, true) => PAGE_BYTES,
-    };
+    let large = if as_read { streamed_bytes_min(range.limit) } else { usize::MAX };
     let measured_store = store.clone();
     let measure = move || {
         if whole {
@@ -230,6 +229,12 @@ pub async fn find(api: &Api, range: Range, allow_chunked: bool) -> Result<RangeO
             Some(reserved),
         )),
     })
+}
+
+/// The size from which a response in key order is sent while it is read.
+fn streamed_bytes_min(limit: i64) -> usize {
+    let keys = usize::try_from(limit).unwrap_or(0);
+    keys.saturating_mul(PAGE_BYTES_PER_KEY).clamp(LARGE_BYTES, PAGE_BYTES)
 }
 
 /// Sends keys as fast as the client reads them.
@@ -360,6 +365,16 @@ fn field_len(shape: &KvShape) -> usize {
 mod tests {
     use super::*;
     use rusd_api::mvccpb::KeyValue;
+
+    #[test]
+    fn only_a_page_of_small_values_is_buffered() {
+        let is_streamed = |limit, bytes| bytes >= streamed_bytes_min(limit);
+        assert!(is_streamed(500, 500 * 12_000), "a page of pods");
+        assert!(!is_streamed(10_000, 10_000 * 600), "a page of small values");
+        assert!(!is_streamed(10, 10 * 12_000), "a small response");
+        assert!(is_streamed(0, LARGE_BYTES) && is_streamed(-1, LARGE_BYTES), "no limit");
+        assert!(is_streamed(i64::MAX, PAGE_BYTES));
+    }
 
     #[test]
     fn field_len_matches_the_encoding() {
