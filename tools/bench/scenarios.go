@@ -7,7 +7,7 @@ import (
 
 // scenarios returns all scenarios in the order of the report.
 func scenarios() []Scenario {
-	return append(slices.Concat(kubernetes(), overloads(), saturatedMembers()),
+	return append(slices.Concat(kubernetes(), overloads(), saturatedMembers(), memory()),
 		incompressible(), idleMembers(), oneMember(), threeMembers(), sharedConnection(), idleConnections(),
 		emptyStart(), smallStore(), usualStore(), million(), space(), failover(3, 3), failover(5, 2),
 		watching(), leasing(), joining(), overTLS(), withUsers(), loggingIn(), backingUp(), auditing(), converting(), copying(),

@@ -50,21 +50,12 @@ func idleWatchers(r *Round) (report.Sample, error) {
 	if err != nil {
 		return nil, err
 	}
-	sleep(r.ctx, time.Second)
-	empty, err := r.cluster.Usage()
-	if err != nil {
-		return nil, err
-	}
 	watchers, err := r.Watch(conns, streams, each, load.WideWindow, 0, func(i int) string { return fmt.Sprintf("idle/%06d", i) })
 	if err != nil {
 		return nil, err
 	}
 	defer watchers.Close()
 	sleep(r.ctx, time.Second)
-	full, err := r.cluster.Usage()
-	if err != nil {
-		return nil, err
-	}
 	sample, err := r.putLoad()
 	if err != nil {
 		return nil, err
@@ -79,7 +70,6 @@ func idleWatchers(r *Round) (report.Sample, error) {
 		return nil, errors.New("idle watchers got events")
 	}
 	sample["put_kept"] = 2 * sample["rate"] / (before["rate"] + after["rate"])
-	sample["watcher_kib"] = float64(full.ResidentByte-empty.ResidentByte) / 1024 / float64(conns*streams*each)
 	return sample, nil
 }
 

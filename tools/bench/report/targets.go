@@ -167,7 +167,7 @@ func targets() []Target {
 	atLeast("rate", 1.4, "keep-alive-64", "keep-alive-1000")
 	atMost("cpu_ms", 0.6, "keep-alive-64-cost", "keep-alive-1000-cost")
 	all = append(all, Target{"watch-idle", "put_kept", true, 0.95, Own})
-	atMost("watcher_kib", 0.5, "watch-idle")
+	atMost("watcher_kib", 0.5, "watch-memory")
 
 	for _, with := range []string{"tls-", "auth-"} {
 		atMost("cpu_ms", 0.45, with+"put-64-cost", with+"put-1000-cost")
