@@ -17,10 +17,11 @@ use rusd_frontend::http::serve::{self, ConnKind, PingPolicy, ServeOptions};
 use rusd_frontend::http::startup::{self, Startup};
 use rusd_server::Server;
 use rusd_transport::{Listener as Open, Port};
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 use tokio_util::sync::{CancellationToken, DropGuard};
 use tokio_util::task::TaskTracker;
+use tonic::service::Routes;
 
 /// A port of a starting member. It answers health probes until it is served.
 pub struct WaitingPort {
@@ -159,13 +160,20 @@ impl Listeners {
     }
 }
 
+/// Few members ever get such a call, so only the first one decodes the descriptors.
+static PEER_REFLECTION: LazyLock<Routes> = LazyLock::new(|| {
+    let builder = tonic_reflection::server::Builder::configure()
+        .register_encoded_file_descriptor_set(rusd_network::FILE_DESCRIPTOR_SET);
+    Routes::new(builder.build_v1().expect("made from our protocols"))
+});
+
 /// The routes of the peer ports: the Raft RPCs, gRPC reflection, and [`http::peer_router`].
 pub fn peer_router(server: &Arc<Server>, service: rusd_network::Service) -> axum::Router {
-    let reflection = tonic_reflection::server::Builder::configure()
-        .register_encoded_file_descriptor_set(rusd_network::FILE_DESCRIPTOR_SET)
-        .build_v1()
-        .expect("made from our protocols");
-    let services = service.into_routes().add_service(reflection).prepare().into_axum_router();
+    let reflection = tower::service_fn(|request: axum::extract::Request| {
+        tower::ServiceExt::oneshot(PEER_REFLECTION.clone(), request)
+    });
+    let services = (service.into_routes().prepare().into_axum_router())
+        .route_service("/grpc.reflection.v1.ServerReflection/{*method}", reflection);
     let clients_at = server.config.advertise_client_urls.join(" and ");
     services
         .merge(http::peer_router(server.clone()))

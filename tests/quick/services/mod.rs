@@ -4,6 +4,7 @@
 mod admin;
 mod data;
 mod pipelining;
+mod reflection;
 
 use rusd::Cluster;
 use rusd::pb::etcdserverpb as pb;

@@ -25,7 +25,7 @@ use pb::v3lockpb::lock_server::LockServer;
 use rusd_api as pb;
 use rusd_config::Config;
 use std::convert::Infallible;
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 use tonic::codec::CompressionEncoding;
 use tonic::service::Routes;
 use tower::Service;
@@ -88,7 +88,7 @@ impl Services {
         Self {
             kv: with_limits!(KvServer::from_arc(api.clone()), &config),
             lease: with_limits!(LeaseServer::from_arc(api.clone()), &config),
-            others: with_reflection(others),
+            others,
             api,
         }
     }
@@ -115,15 +115,17 @@ impl Services {
             self.kv.clone().call(request)
         } else if path.starts_with("/etcdserverpb.Lease/") {
             self.lease.clone().call(request)
+        } else if path.starts_with("/grpc.reflection.") {
+            Box::pin(REFLECTION.clone().call(request))
         } else {
             Box::pin(self.others.clone().call(request))
         }
     }
 }
 
-/// Adds server reflection. The descriptors always parse, because a test in `proto` checks them
-/// against the `.proto` files.
-fn with_reflection(routes: Routes) -> Routes {
+/// Server reflection. Few members ever get such a call, so only the first one decodes the
+/// descriptors. They always parse, because a test in `proto` compares them with their sources.
+static REFLECTION: LazyLock<Routes> = LazyLock::new(|| {
     let builder = || {
         tonic_reflection::server::Builder::configure()
             .register_encoded_file_descriptor_set(pb::DESCRIPTORS)
@@ -132,7 +134,5 @@ fn with_reflection(routes: Routes) -> Routes {
         .build_v1()
         .expect("generated from our .proto files")
         .accept_compressed(CompressionEncoding::Gzip);
-    routes
-        .add_service(v1)
-        .add_service(builder().build_v1alpha().expect("generated from our .proto files"))
-}
+    Routes::new(v1).add_service(builder().build_v1alpha().expect("generated from our .proto files"))
+});
