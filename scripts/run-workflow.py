@@ -39,7 +39,7 @@ from typing import Any
 
 import yaml
 
-type Table = dict[str, Any]
+Table = dict[str, Any]
 
 ROOT = Path(__file__).resolve().parent.parent
 OUT = ROOT / "target/workflows"
@@ -160,10 +160,8 @@ class Runner:
             print(f"tools/bin comes from {self.tools}.")
             self.copy_in(self.tools, f"{WORKSPACE}/tools/bin", ".")
 
-    def setup_go(self, go_version: str = "", go_version_file: str = "", check_latest: bool = False, cache: bool = True,
-                 cache_dependency_path: str = "") -> None:
-        wanted = go_version or re.findall(r"(?m)^go (\d+\.\d+)", committed(go_version_file))[0]
-        self.borrow("Go", wanted, host("go", "env", "GOVERSION").removeprefix("go"), host("go", "env", "GOROOT"), ".")
+    def setup_go(self, go_version: str, check_latest: bool = False, cache: bool = True, cache_dependency_path: str = "") -> None:
+        self.borrow("Go", go_version, host("go", "env", "GOVERSION").removeprefix("go"), host("go", "env", "GOROOT"), ".")
 
     def setup_python(self, python_version_file: str) -> None:
         prefix = Path(sys.base_prefix).resolve()

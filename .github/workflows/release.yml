@@ -39,7 +39,7 @@ jobs:
       # For the load that guides the optimization.
       - uses: actions/setup-go@v5
         with:
-          go-version-file: tools/go.mod
+          go-version: "1.27"
           cache: false
 
       - name: Install musl
@@ -73,7 +73,7 @@ jobs:
 
       - uses: actions/setup-go@v5
         with:
-          go-version-file: tools/go.mod
+          go-version: "1.27"
           cache: false
 
       - uses: actions/setup-python@v5
@@ -135,7 +135,7 @@ jobs:
           path: dist
       - uses: actions/setup-go@v5
         with:
-          go-version-file: tools/go.mod
+          go-version: "1.27"
           cache: false
       - name: Test
         run: |
