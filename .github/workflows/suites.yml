@@ -103,13 +103,14 @@ jobs:
           git config --global --add safe.directory '*'
           sudo env PATH="$PATH" HOME="$HOME" make check ONLY=${{ matrix.suite }} LONG=1 MINUTES=90 RUSD_BIN=target/tested/amd64/rusd
 
+      # A job that exceeds its time counts as cancelled.
       - name: Make root's files readable
-        if: failure()
+        if: failure() || cancelled()
         run: sudo chown -R "$USER" target
 
       # A simulated seed repeats a run only with the same binary, so that is kept with the timelines.
       - name: Logs
-        if: failure()
+        if: failure() || cancelled()
         uses: actions/upload-artifact@v4
         with:
           name: logs-${{ matrix.suite }}
