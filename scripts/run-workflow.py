@@ -8,10 +8,13 @@
 
 It tests the commit HEAD, as after a manual start of the workflow. Each job gets a fresh root of
 Debian 13 (scripts/runner-root.sh), and runs as an ordinary user with sudo. Without the names of
-jobs, all run. Artifacts stay in target/workflows/artifacts for later jobs and runs.
+jobs, all run. Artifacts stay as target/workflows/artifacts/NAME.tar for later jobs and runs. The
+job `package` needs program-arm64.tar there, with arm64/rusd from another machine.
 
 It needs root, mmdebstrap, loop devices and PyYAML. Rust, Go, Python, Node.js, micromamba and Helm
-are copied from the host, as are the settings of the package managers. The kernel is the host's too.
+are copied from the host, as are the settings of the package managers. A job shares the host's kernel,
+devices, cgroups and network, so the root is no protection from it.
+
 Caches always miss, and time limits are not enforced. An unknown action, key or expression is an
 error. Jobs for other machines do not run, and neither do those that may publish a release or an
 image. The deployment of Pages is only printed.
@@ -104,7 +107,7 @@ def is_due(item: Table, context: Table, has_failed: bool) -> bool:
 
 
 class Runner:
-    """A booted root. Its methods with hyphenated inputs stand in for the actions of the same names."""
+    """A booted root. It has a stand-in for each action, whose parameters are the action's inputs."""
 
     def __init__(self, pid: str, tools: Path | None) -> None:
         self.pid, self.tools, self.root = pid, tools, Path(f"/proc/{pid}/root")
@@ -348,7 +351,7 @@ def run_workflow(path: str, names: list[str], inputs: Table, options: argparse.N
                 yield row
         for matrix in [] if name in failed or "uses" in job else combinations(job, shared, dict(options.matrix)):
             title = " ".join([workflow["name"], name, *itertools.islice(matrix.values(), 1)])
-            context = shared | {"matrix": matrix, "steps": {}}
+            context = shared | {"matrix": matrix, "steps": {step.get("id"): {"outputs": {}} for step in job["steps"]}}
             context["env"] = expand(workflow.get("env", {}) | job.get("env", {}), context)
             if reason := refusal(job, context, job.get("permissions", workflow["permissions"])):
                 yield title, f"not run: {reason}"
