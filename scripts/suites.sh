@@ -49,6 +49,7 @@ outside-crate   night shared source a crate outside the workspace embeds a clust
 macos           night shared source a type check for macOS
 deny            night shared source advisories, licenses and sources of the dependencies
 packages        night alone  source builds and installs the packages
+workflows       night alone  source jobs of the workflows in a fresh Debian, with their disk and memory; SUITE chooses one
 '
 # What `make test-all` adds to `make test`.
 # shellcheck disable=SC2034 # For check.sh.
@@ -235,3 +236,13 @@ run_deny() { "$cargo" deny --locked check; }
 
 build_packages() { make package && tools/build.sh etcd grpcurl kube-apiserver kube-controller-manager kubectl && tools/minio.sh; }
 run_packages() { scripts/package-test.sh; }
+
+# All jobs would take a day, so the long form takes another suite's job each day.
+run_workflows() {
+    local others suite=kubelet chosen_jobs=(build suites)
+    mapfile -t others < <(scripts/check.sh names | grep -vx workflows)
+    ! is_long || suite=${others[EPOCHSECONDS / 86400 % ${#others[@]}]}
+    [ -z "${RUSD_BIN:-}" ] || chosen_jobs=(suites --program "$RUSD_BIN")
+    run_all "scripts/run-workflow.py "{book,"ci run --stop-before 'Lint, build and test'","release build --stop-before Build"} \
+        "scripts/run-workflow.py nightly ${chosen_jobs[*]@Q} --matrix suite=${SUITE:-$suite}"
+}

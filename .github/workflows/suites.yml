@@ -93,6 +93,11 @@ jobs:
                       qemu-user-static skopeo umoci
                   pip install ziglang cargo-zigbuild
                   ;;
+              workflows)
+                  # The jobs in the fresh root take their Rust from here.
+                  rustup target add x86_64-unknown-linux-musl aarch64-unknown-linux-musl aarch64-apple-darwin
+                  sudo apt-get install -y debian-archive-keyring mmdebstrap
+                  ;;
           esac
 
       # Loop devices and network namespaces need root. sudo resets PATH, even if asked to preserve it.
@@ -122,5 +127,6 @@ jobs:
             target/seeds
             target/planted/*.log
             target/sim/rusd
+            target/workflows/artifacts/logs-*
           if-no-files-found: ignore
           retention-days: 14
