@@ -196,6 +196,7 @@ class Runner:
         found, files = self.find(path)
         base = os.path.commonpath(os.path.join(WORKSPACE, each) for each in path.split())
         base = os.path.dirname(base) if base in files or "*" in base else base
+        # The action leaves out hidden files, and loses the permissions.
         files = [each for each in (os.path.relpath(file, base) for file in files) if "/." not in f"/{each}"]
         print(f"The artifact {name} has {len(files)} files.")
         if not files and if_no_files_found == "error":
@@ -203,8 +204,9 @@ class Runner:
         if invalid := [file for file in files if re.search(r'[":<>|*?\r\n]', file)]:
             raise Failed(f"an artifact cannot have the name {invalid[0]}")
         if files:
-            with open(ARTIFACTS / f"{name}.tar", "wb") as archive:
+            with open(partial := ARTIFACTS / f"{name}.partial", "wb") as archive:
                 self.bash('tar -chC "$1" --mode=644 -- "${@:2}"', base, *files, stdout=archive)
+            partial.replace(ARTIFACTS / f"{name}.tar")
 
     def download_artifact(self, path: str, name: str = "", pattern: str = "", merge_multiple: bool = False) -> None:
         archives = sorted(ARTIFACTS.glob(f"{name or pattern}.tar"))
