@@ -8,8 +8,7 @@ set -euo pipefail
 
 # These are what we use of the list in images/ubuntu/Ubuntu2404-Readme.md of actions/runner-images.
 # Its Docker server brings containerd and runc. The second line belongs to any Ubuntu server.
-packages='binutils bzip2 cmake containerd curl dpkg-dev file g++ gcc git iproute2 jq make openssl
-    pkg-config python3 runc shellcheck sudo unzip xz-utils zstd'
+packages='binutils cmake containerd curl dpkg-dev g++ git iproute2 jq make openssl pkg-config python3 runc shellcheck sudo xz-utils'
 packages+=' ca-certificates e2fsprogs mount netbase procps'
 
 image() {
@@ -55,7 +54,7 @@ boot() {
     pivot_root . media
     hash -r
     umount --lazy /media
-    update-ca-certificates >/dev/null
+    update-ca-certificates &>/dev/null
     mkdir -p /home/runner/work/{_temp,rusd/rusd}
     chown -R runner: /home/runner
     echo ready
