@@ -57,7 +57,8 @@ while IFS=: read -r _ controller path; do
     parent=$(realpath -m "/sys/fs/cgroup/${controller#name=}$path")
     [ -e "$parent/cgroup.procs" ] || continue
     [ -n "$controller" ] || parent=$(with_controllers "$parent")
-    mkdir "$parent/rusd-node-$$" && groups+=("$parent/rusd-node-$$")
+    groups+=("$(mktemp -d "$parent/rusd-node-XXXXXX")")
+    chmod 755 "${groups[-1]}"
     [ "$controller" != cpuset ] || cp "$parent"/cpuset.{cpus,mems} "${groups[-1]}"
 done </proc/self/cgroup
 # Only the node's first process joins the groups. The node could not move the waiting `unshare` aside.
