@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Lints the shell scripts (shellcheck), the Python files (Pyflakes) and every Go module that has code
-# (gofmt, go vet).
+# (gofmt, go vet). It also checks the types of the Python files that have them (mypy, from PyPI).
 #
 # As root it installs Debian's shellcheck and pyflakes3 if they are missing.
 set -euo pipefail
@@ -21,6 +21,10 @@ require shellcheck
 # Only Debian calls it pyflakes3.
 pyflakes=$(command -v pyflakes) || { pyflakes=pyflakes3 && require pyflakes3; }
 git ls-files '*.py' | xargs "$pyflakes"
+
+mypy=target/mypy
+[ -x $mypy/bin/mypy ] || { python3 -m venv $mypy && $mypy/bin/pip install --quiet mypy types-PyYAML; }
+$mypy/bin/mypy --strict --cache-dir $mypy/cache scripts/run-workflow.py
 
 unformatted=$(git ls-files '*.go' | xargs gofmt -l)
 [ -z "$unformatted" ] || { echo "$0: run gofmt -w on: $unformatted" >&2; exit 1; }
