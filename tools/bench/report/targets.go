@@ -168,6 +168,7 @@ func targets() []Target {
 	atMost("cpu_ms", 0.6, "keep-alive-64-cost", "keep-alive-1000-cost")
 	all = append(all, Target{"watch-idle", "put_kept", true, 0.95, Own})
 	atMost("watcher_kib", 0.5, "watch-memory")
+	atMost("rss_mib", 1, "rewritten-small", "rewritten-large")
 
 	for _, with := range []string{"tls-", "auth-"} {
 		atMost("cpu_ms", 0.45, with+"put-64-cost", with+"put-1000-cost")
