@@ -120,12 +120,13 @@ def migrate_down_to(release, number, report):
 
 
 def replace_stuck_pods(release):
-    """Deletes each pod that keeps the wrong image because it is not ready, until all have etcd's."""
+    """Deletes each pod with the wrong image that is not ready or is no member, until all have etcd's image."""
     def is_done():
         pods = [pod for pod in release.pods() if "deletionTimestamp" not in pod["metadata"]]
         for pod in pods:
-            if image_of(pod) == RUSD and not node.is_ready(pod):
-                release.kubectl("delete", "pod", pod["metadata"]["name"], "--ignore-not-found")
+            name = pod["metadata"]["name"]
+            if image_of(pod) == RUSD and (not node.is_ready(pod) or UNLISTED in release.kubectl("logs", "--tail=1", name, check=False)):
+                release.kubectl("delete", "pod", name, "--ignore-not-found")
         return [image_of(pod) for pod in pods] == [ETCD] * release.members
     until("all pods have etcd's image", is_done)
 
