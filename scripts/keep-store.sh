@@ -8,6 +8,10 @@ api=tests/tidy/generated/released_api.rs
 RUSD_BIN=$(scripts/last-release.sh)
 export RUSD_BIN
 "${CARGO:-cargo}" test --workspace --test beside_etcd -- --ignored --exact etcd_files::kept::keep_a_store
-added=$(scripts/released-api.py . | grep -E 'rusd::([A-Z]|pb::)')
+# The checkout may have items that the release lacks, and those are no promise yet.
+source=$(mktemp -d)
+trap 'rm -rf "$source"' EXIT
+git archive "$(basename "${RUSD_BIN%/*}")" | tar -x -C "$source"
+added=$(scripts/released-api.py "$source" | grep -E 'rusd::([A-Z]|pb::)')
 grep -vxFf $api <<<"$added" >target/released_api.rs || true
 cat target/released_api.rs >>$api
