@@ -47,6 +47,24 @@ async fn large_ranges_are_the_same_at_all_revisions() {
     }
 }
 
+/// Values of 12 KB on average, as pods have. A page of them is not buffered.
+#[tokio::test]
+async fn pages_of_large_values_are_the_same() {
+    let pair = Pair::start(&[]).await;
+    let [first, second] = ["first", "later"].map(|word| word.repeat(12));
+    for ops in puts(0, 600, 1, &first).concat().chunks(50) {
+        pair.accepted(then(ops.to_vec())).await;
+    }
+    pair.accepted(then(puts(0, 600, 7, &second).concat())).await;
+    pair.accepted(delete("key000100", "key000110")).await;
+    for revision in [0, 10, 13] {
+        for limit in [300, 450, 589, 590, 600] {
+            pair.same(RangeRequest { revision, limit, ..range("key", "kez") }).await;
+        }
+        pair.same(RangeRequest { revision, limit: 300, ..range("key000299\0", "kez") }).await;
+    }
+}
+
 /// All keys differ in every field by which they are sorted, because etcd returns equal ones in
 /// a random order.
 #[tokio::test]

@@ -6,7 +6,10 @@ use rusd::pb::etcdserverpb::DeleteRangeRequest;
 use rusd_testkit::client::Client;
 use rusd_testkit::cluster::Cluster;
 use rusd_testkit::disk::Disk;
+use rusd_testkit::values::incompressible;
 use rusd_testkit::{eventually, skipped};
+
+const LARGE_BYTES: usize = 1_000_000;
 
 async fn start(cluster: &mut Cluster) -> Client {
     cluster.start(0);
@@ -87,6 +90,53 @@ async fn a_member_does_without_a_full_wal_dir() {
             _ => cluster.kill(0),
         }
         disk.top_up();
+    }
+}
+
+/// Puts values that stay in the journal, and kills the member.
+async fn put_large_values_and_kill(cluster: &mut Cluster, count: u64) {
+    let client = start(cluster).await;
+    for number in 0..count {
+        let value = incompressible(number, LARGE_BYTES);
+        client.put(number.to_string(), value).await.expect("the data dir has space");
+    }
+    cluster.kill(0);
+    assert!(cluster.log(0).contains("large entries stay in the journal"), "{}", cluster.log(0));
+}
+
+async fn start_and_read_large_values(cluster: &mut Cluster, count: u64) {
+    let client = start(cluster).await;
+    for number in 0..count {
+        let value = client.get(number.to_string()).await.expect("a read");
+        assert!(value == Some(incompressible(number, LARGE_BYTES).into()), "key {number} differs");
+    }
+}
+
+#[tokio::test]
+async fn large_values_need_not_fit_into_the_wal_dir() {
+    let mut cluster = Cluster::prepare(1, &[]);
+    let disk = match Disk::new(cluster.root(), "log", 64) {
+        Ok(disk) => disk,
+        Err(error) => return skipped("a small --wal-dir", &error),
+    };
+    cluster.members[0].flags = vec![format!("--wal-dir={}", disk.path().join("wal").display())];
+    put_large_values_and_kill(&mut cluster, 100).await;
+    start_and_read_large_values(&mut cluster, 100).await;
+}
+
+#[tokio::test]
+async fn a_member_with_retained_journals_starts_and_stops_on_a_full_disk() {
+    let mut cluster = Cluster::prepare(1, &[]);
+    let disk = match Disk::new(cluster.root(), "full", 400) {
+        Ok(disk) => disk,
+        Err(error) => return skipped("retained journals on a full disk", &error),
+    };
+    cluster.members[0].data_dir = disk.path().join("data");
+    put_large_values_and_kill(&mut cluster, 24).await;
+    for _ in 0..2 {
+        disk.top_up();
+        start_and_read_large_values(&mut cluster, 24).await;
+        assert!(cluster.terminate(0).await.success(), "{}", cluster.log(0));
     }
 }
 
