@@ -59,7 +59,7 @@ train() {
 # The compiler silently ignores a profile of other code.
 check_profile_was_used() {
     local symbols
-    symbols=$("$profdata" show --covered "$profile" | grep -o '_ZN12rusd_storage5apply[^ ]*')
+    symbols=$("$profdata" show --covered "$profile" | grep -o '_R[[:alnum:]_]*12rusd_storage5apply[[:alnum:]_]*')
     grep -qaF "$symbols" "$built" && return
     echo "package-build: $profile is not a profile of this build" >&2
     exit 1
