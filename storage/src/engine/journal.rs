@@ -41,7 +41,7 @@ pub use file::{
     remove_orphans,
 };
 pub use pool::JournalPool;
-pub use read::{JournalContents, carve, read_file, verify};
+pub use read::{JournalContents, carve, predates, read_file, verify};
 pub use retained::{Reference, Retained};
 
 use super::LogEntry;
@@ -79,7 +79,7 @@ const BUFFER_BYTES: usize = 256 << 10;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct JournalRef {
     pub(super) id: u64,
-    epoch: u64,
+    pub(super) epoch: u64,
     pub(super) path: PathBuf,
 }
 
@@ -134,6 +134,10 @@ struct NextRecord {
 }
 
 impl NextRecord {
+    fn new() -> Self {
+        Self { bytes: vec![0; HEADER], parts: Vec::new() }
+    }
+
     fn len(&self) -> usize {
         self.bytes.len() + self.parts.iter().map(|(_, part)| part.len()).sum::<usize>()
     }
@@ -145,6 +149,19 @@ impl NextRecord {
             [&self.bytes[std::mem::replace(&mut start, *at)..*at], part]
         });
         parts.chain([rest])
+    }
+
+    /// Fills in the header.
+    fn seal(&mut self, record: RecordId, committed: Option<LogPosition>) -> io::Result<()> {
+        let items = u32::try_from(self.len() - HEADER).map_err(|_| ErrorKind::FileTooLarge)?;
+        let (term, index) = committed.map_or((0, 0), |at| (at.term, at.index + 1));
+        self.bytes[4..8].copy_from_slice(&items.to_le_bytes());
+        for (at, number) in record.into_iter().chain([term, index]).enumerate() {
+            self.bytes[8 + at * 8..16 + at * 8].copy_from_slice(&number.to_le_bytes());
+        }
+        let checksum = self.pieces(4).fold(0, crc32c::crc32c_append);
+        self.bytes[..4].copy_from_slice(&checksum.to_le_bytes());
+        Ok(())
     }
 }
 
@@ -161,7 +178,7 @@ impl Journal {
             end: 0,
             large_bytes: 0,
             largest_bytes: 0,
-            next: NextRecord { bytes: vec![0; HEADER], parts: Vec::new() },
+            next: NextRecord::new(),
         })
     }
 
@@ -272,9 +289,28 @@ impl Journal {
     /// Frees the [`Self::surplus_bytes`].
     pub fn shrink(&mut self) {
         if self.surplus_bytes() > 0 {
-            self.file.shrink_to(JOURNAL_BYTES);
+            self.cut(&self.file, JOURNAL_BYTES);
             self.allocated = JOURNAL_BYTES;
         }
+    }
+
+    /// Shortens a file of this journal whose records all belong to earlier epochs.
+    ///
+    /// An older copy of the Db may name the file, and would take the cut for a torn write. So the
+    /// file first gets an empty record that follows all those epochs, and precedes this one.
+    fn cut(&self, file: &JournalFile, bytes: u64) {
+        if file.len() <= bytes.max(JOURNAL_BYTES) {
+            return;
+        }
+        if let Some(epoch) = self.epoch.checked_sub(1) {
+            let mut record = NextRecord::new();
+            let written = (record.seal([file.id, epoch, u64::MAX], None))
+                .and_then(|()| file.file.write_all_at(&record.bytes, 0));
+            if let Err(error) = written {
+                tracing::debug!(%error, "cannot mark a journal as cut");
+            }
+        }
+        file.shrink_to(bytes);
     }
 
     /// Counts a large batch that was written.
@@ -367,14 +403,7 @@ impl Journal {
         progress: &dyn Fn(),
     ) -> io::Result<u64> {
         let length = self.next.len();
-        let items = u32::try_from(length - HEADER).map_err(|_| ErrorKind::FileTooLarge)?;
-        let (term, index) = committed.map_or((0, 0), |at| (at.term, at.index + 1));
-        self.next.bytes[4..8].copy_from_slice(&items.to_le_bytes());
-        for (at, number) in record.into_iter().chain([term, index]).enumerate() {
-            self.next.bytes[8 + at * 8..16 + at * 8].copy_from_slice(&number.to_le_bytes());
-        }
-        let checksum = self.next.pieces(4).fold(0, crc32c::crc32c_append);
-        self.next.bytes[..4].copy_from_slice(&checksum.to_le_bytes());
+        self.next.seal(record, committed)?;
         if let Some(direct) = &mut self.direct {
             direct.write(self.next.pieces(0), length, self.end, progress)?;
         } else {

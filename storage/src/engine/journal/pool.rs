@@ -8,7 +8,7 @@
 //! and each reader holds a clone of its file's `Arc`, so the only clone proves that a file is
 //! unused.
 
-use super::{JOURNAL_BYTES, JournalFile};
+use super::{HEADER, JOURNAL_BYTES, Journal, JournalFile};
 use std::sync::Arc;
 
 /// A retained file gives back its unused end if that is this many times as long as its records.
@@ -34,7 +34,8 @@ impl JournalPool {
     /// Takes a file that the current journal has left, with the bytes of its records.
     pub fn retain(&mut self, (file, bytes): (Arc<JournalFile>, u64)) {
         if file.len() > bytes * (UNUSED_FACTOR_MAX + 1) {
-            file.shrink_to((bytes + 1).next_multiple_of(JOURNAL_BYTES));
+            // The empty record that marks its end must stay.
+            file.shrink_to((bytes + HEADER as u64).next_multiple_of(JOURNAL_BYTES));
         }
         self.retained.push(RetainedFile { file, bytes, is_reusable: true });
     }
@@ -64,12 +65,14 @@ impl JournalPool {
         }
     }
 
-    /// Removes the spares beyond `bytes_max`. With `keeps_one`, the last is only shortened.
-    pub fn trim(&mut self, bytes_max: u64, keeps_one: bool) {
+    /// Removes the spares beyond `bytes_max`. The last is only shortened, unless that limit is 0
+    /// and the journal needs no successor.
+    pub fn trim(&mut self, bytes_max: u64, journal: &Journal) {
+        let keeps_one = journal.has_references() || bytes_max > 0;
         while self.spares.len() > usize::from(keeps_one) && self.spare_bytes() > bytes_max {
             self.spares.remove(0).remove();
         }
-        self.spares.iter().for_each(|spare| spare.shrink_to(bytes_max));
+        self.spares.iter().for_each(|spare| journal.cut(spare, bytes_max));
     }
 
     /// Whether there is a spare. It first drops those that someone has deleted or truncated.

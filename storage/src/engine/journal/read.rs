@@ -151,7 +151,7 @@ impl JournalContents {
 
 /// Whether the file predates the given record. Since that was written, the file has started with a
 /// record of the same or a later epoch.
-fn predates(file: &Bytes, [id, epoch, _]: RecordId) -> bool {
+pub fn predates(file: &Bytes, [id, epoch, _]: RecordId) -> bool {
     match record_at(file, 0) {
         Some(([journal_id, record_epoch, ..], _)) => journal_id != id || record_epoch < epoch,
         None => file.iter().all(|byte| *byte == 0),

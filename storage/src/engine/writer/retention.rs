@@ -197,10 +197,13 @@ impl Writer {
 
     /// Removes the spares beyond `bytes_max`. With 0, an empty journal also gives back its growth.
     pub(super) fn trim_journals(&mut self, bytes_max: u64) {
-        let needs_spare = self.journal.as_ref().is_some_and(Journal::has_references);
         self.reporting_stalls(|writer| {
-            writer.pool.trim(bytes_max, needs_spare || bytes_max > 0);
-            writer.journal.iter_mut().filter(|_| bytes_max == 0).for_each(Journal::shrink);
+            // The spares end with their journal.
+            let Some(journal) = &mut writer.journal else { return };
+            writer.pool.trim(bytes_max, journal);
+            if bytes_max == 0 {
+                journal.shrink();
+            }
         });
         self.publish_journal_usage();
     }
