@@ -372,6 +372,22 @@ fn data_that_is_older_than_its_journals_is_refused() {
     assert!(error.contains("there were more"), "{error}");
 }
 
+/// Cutting a spare removes the record at its end, and the rest could pass for a torn write.
+#[test]
+fn older_data_is_refused_after_its_journal_was_cut() {
+    let (disks, engine) = Disks::filled(0, 0);
+    let data = copy(disks.data.path()).expect("copied");
+    let [named] = &journals(disks.wal.path())[..] else { panic!("there is one journal") };
+    wait(|done| engine.append((0..20).map(entry).collect(), done));
+    apply(&engine, 19);
+    wait(|done| engine.purge(at(19), done));
+    wait(|done| engine.append(Vec::new(), done));
+    assert_eq!(named.metadata().expect("it is a spare").len(), 1 << 20);
+    let disks = Disks { data, ..disks.kill(engine) };
+    let error = disks.open().err().expect("entries are missing").to_string();
+    assert!(error.contains("there were more"), "{error}");
+}
+
 #[test]
 fn the_scrub_copies_a_deleted_journal_and_reports_a_damaged_one() {
     let (disks, engine) = Disks::filled(9, 6);
@@ -388,44 +404,88 @@ fn the_scrub_copies_a_deleted_journal_and_reports_a_damaged_one() {
     assert_log(&disks.kill(engine).open().expect("it opens").0, 6..9);
 }
 
+/// A store with one applied put, and a journal in its own directory.
+async fn member_with_journal(directory: &Path, journal_id: u64) -> Member {
+    let engine = Options { segment_bytes: SEGMENT_BYTES, ..Options::default() };
+    let options = rusd_storage::raft::Options { engine, ..Default::default() };
+    let mut member = Member::with_options(directory, options).expect("a new store");
+    member.put("first", "applied").await.expect("a put");
+    member.settle().await;
+    member.opened.engine.enable_journal(directory, journal_id).expect("a journal");
+    member
+}
+
+/// Appends a put that is never applied, so that only the log has it.
+fn append_put(member: &Member, index: u64, value: &str) {
+    let put = rusd_testkit::store::put(&format!("k{index}"), value, 0);
+    let kind = rusd_storage::command::proposal::Command::Put(put);
+    let body = rusd_testkit::store::proposal(index, kind).bytes().clone();
+    wait(|done| member.opened.engine.append(vec![LogEntry { position: at(index), body }], done));
+}
+
+fn kill(member: &Member, directory: &Path) -> TempDir {
+    wait(|done| member.opened.engine.append(Vec::new(), done));
+    copy(directory).expect("copied")
+}
+
+/// The revision of a salvage, and whether it reports that the newest writes may be lost.
+fn salvaged(directory: &TempDir) -> (i64, bool) {
+    let scratch = tempfile::tempdir().expect("a directory");
+    let source = SalvageSource { member: directory.path().into(), journal_dir: None };
+    let found = salvage(&[source], scratch.path(), false).expect("it is readable");
+    let newest_writes = found.losses.newest_writes;
+    assert_eq!(found.losses, Losses { newest_writes, ..Losses::default() });
+    (found.state.revision(), newest_writes)
+}
+
 #[tokio::test]
 async fn a_salvage_finds_the_entries_or_reports_their_loss() {
     let directory = tempfile::tempdir().expect("a directory");
-    let engine = Options { segment_bytes: SEGMENT_BYTES, ..Options::default() };
-    let options = rusd_storage::raft::Options { engine, ..Default::default() };
-    let mut member = Member::with_options(directory.path(), options).expect("a new store");
-    member.put("first", "applied").await.expect("a put");
-    member.settle().await;
-    // These are never applied, so only the log has them.
-    let engine = &member.opened.engine;
     let journal_id = 5 << 32;
-    engine.enable_journal(directory.path(), journal_id).expect("a journal");
-    let put_entry = |index: u64, value: &str| {
-        let put = rusd_testkit::store::put(&format!("k{index}"), value, 0);
-        let kind = rusd_storage::command::proposal::Command::Put(put);
-        let body = rusd_testkit::store::proposal(index, kind).bytes().clone();
-        LogEntry { position: at(index), body }
-    };
-    for index in 3..10 {
-        let entry = put_entry(index, &incompressible(index, ENTRY_BYTES));
-        wait(|done| engine.append(vec![entry], done));
-    }
+    let member = member_with_journal(directory.path(), journal_id).await;
+    (3..10).for_each(|index| append_put(&member, index, &incompressible(index, ENTRY_BYTES)));
     // The scrub replaces a damaged journal, and the new one counts its epochs from 0 again.
-    engine.enable_journal(directory.path(), journal_id + 1000).expect("a journal");
-    let last = put_entry(10, "small");
-    wait(|done| engine.append(vec![last], done));
-    wait(|done| engine.append(Vec::new(), done));
-    for is_damaged in [false, true] {
-        let killed = copy(directory.path()).expect("copied");
-        let has_entry = |path: &PathBuf| find(path, 5).is_some();
-        let holder = journals(killed.path()).into_iter().find(has_entry).expect("it is retained");
-        if is_damaged {
-            fs::remove_file(holder).expect("removed");
-        }
-        let scratch = tempfile::tempdir().expect("a directory");
-        let source = SalvageSource { member: killed.path().into(), journal_dir: None };
-        let salvaged = salvage(&[source], scratch.path(), false).expect("it is readable");
-        assert_eq!(salvaged.losses, Losses { newest_writes: is_damaged, ..Losses::default() });
-        assert_eq!(salvaged.state.revision() == 10, !is_damaged);
+    member.opened.engine.enable_journal(directory.path(), journal_id + 1000).expect("a journal");
+    append_put(&member, 10, "small");
+    let killed = kill(&member, directory.path());
+    assert_eq!(salvaged(&killed), (10, false));
+    let holder = journals(killed.path()).into_iter().find(|path| find(path, 5).is_some());
+    fs::remove_file(holder.expect("it is retained")).expect("removed");
+    assert_eq!(salvaged(&killed), (4, true));
+}
+
+/// An idle member writes no further record, so `SYNCED` keeps naming one that was cut off.
+#[tokio::test]
+async fn a_salvage_does_not_miss_the_records_of_a_spare() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let mut member = member_with_journal(directory.path(), 5 << 32).await;
+    member.put("large", &incompressible(0, 1_400_000)).await.expect("a put");
+    member.settle().await;
+    let engine = &member.opened.engine;
+    wait(|done| engine.purge(member.opened.state.applied().expect("entries"), done));
+    let killed = kill(&member, directory.path());
+    assert_eq!(salvaged(&killed), (3, false));
+    journals(killed.path()).iter().for_each(|path| fs::remove_file(path).expect("removed"));
+    assert_eq!(salvaged(&killed), (3, true), "the journal in use is missing too");
+}
+
+/// The operator copies all journals of a `--wal-dir`, where an earlier cluster has left one.
+#[tokio::test]
+async fn a_salvage_takes_nothing_from_the_journal_of_another_store() {
+    let [own, other] = [(); 2].map(|()| tempfile::tempdir().expect("a directory"));
+    let stranger = member_with_journal(other.path(), 4 << 32).await;
+    (3..20).for_each(|index| append_put(&stranger, index, "another cluster's"));
+    let member = member_with_journal(own.path(), 5 << 32).await;
+    (3..6).for_each(|index| append_put(&member, index, "ours"));
+    let killed = kill(&member, own.path());
+    for path in journals(other.path()) {
+        fs::copy(&path, killed.path().join(path.file_name().expect("a name"))).expect("copied");
     }
+    assert_eq!(salvaged(&killed), (5, false));
+    // Without the Db, the other journal might be that of a later start.
+    fs::remove_file(killed.path().join("db-1/db")).expect("removed");
+    let scratch = tempfile::tempdir().expect("a directory");
+    let source = SalvageSource { member: killed.path().into(), journal_dir: None };
+    let found = salvage(&[source], scratch.path(), true).expect("it is readable");
+    assert!(found.losses.newest_writes && found.state.revision() <= 5, "{:?}", found.losses);
 }

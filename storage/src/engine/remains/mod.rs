@@ -4,6 +4,7 @@
 //! intact. Freed frames turn up too; only a manifest tells them from the live ones.
 
 mod frames;
+mod journals;
 mod records;
 
 pub use frames::FoundFrame;
@@ -13,7 +14,7 @@ use super::disk::{Disk, RingName};
 use super::entries::decode_entries;
 use super::files::{LockedFile, failed, lock_shared};
 use super::frame::{FrameKind, Header};
-use super::journal::Reference;
+use super::journal::{JournalRef, Reference};
 use super::segments::{self, ManifestEntry};
 use super::sled_reader::{SEGMENT_BYTES, carve};
 use super::{LogEntry, Options, Span, journal};
@@ -60,7 +61,7 @@ impl Remains {
         // A second one is usually still being filled.
         let number = dbs.keys().find(is_named).or(dbs.keys().next()).copied().unwrap_or(u64::MAX);
         let db = member.join(format!("db-{number}"));
-        let live_in_db = live_frames(&db).ok();
+        let (live_in_db, mark) = read_intact_db(&db).ok().unzip();
         let carved = DamagedFile::open(&db.join("db"))?.map(|file| carve_db(&file));
         let (log, manifests_and_state): (Vec<_>, Vec<_>) =
             carved.into_iter().flatten().partition(|frame| frame.header.kind == FrameKind::Log);
@@ -99,8 +100,9 @@ impl Remains {
             }
             remains.lost = Some(Vec::new());
         }
-        let directories: Vec<&Path> = [member].into_iter().chain(journal_dir).collect();
-        if !remains.read_journal(&directories, synced)? && text("FORMAT").contains("journal") {
+        let (mark, durable) = (mark.flatten(), synced.journal_record);
+        let has_end = remains.read_journals(member, journal_dir, mark.as_ref(), durable)?;
+        if !has_end && text("FORMAT").contains("journal") {
             remains.notes.push(format!("{}: the journal is damaged or missing", member.display()));
             remains.knows_end = false;
         }
@@ -172,39 +174,6 @@ impl Remains {
         }
     }
 
-    /// Opens the journals, and takes the entries of the newest. Returns whether the last record
-    /// that `SYNCED` knows of is there.
-    fn read_journal(
-        &mut self,
-        directories: &[&Path],
-        synced: Synced,
-    ) -> Result<bool, StorageError> {
-        let referenced = self.log.iter().filter_map(|frame| Some(frame.reference?.journal));
-        let named = synced.journal_record.map(|[id, ..]| id);
-        let known = BTreeSet::from_iter(referenced.chain(named));
-        let is_of_known_run = |id: u64| known.iter().any(|it| journal::is_same_run(*it, id));
-        for (at, directory) in directories.iter().enumerate() {
-            for (id, path) in journal::list(directory) {
-                // Other members may share the second directory.
-                if (at == 0 || is_of_known_run(id)) && !self.journals.contains_key(&id) {
-                    self.journals.extend(DamagedFile::open(&path)?.map(|file| (id, file)));
-                }
-            }
-        }
-        let mut has_end = false;
-        for (id, file) in &self.journals {
-            let (entries, last) = journal::carve(&file.read(0..file.bytes));
-            // A file of an unknown run is newer than all that `SYNCED` knows.
-            let is_named = Some(*id) == named;
-            has_end |= if is_named { last >= synced.journal_record } else { !is_of_known_run(*id) };
-            let end = |entries: &[LogEntry]| entries.last().map(|entry| entry.position);
-            if end(&entries) > end(&self.journaled) {
-                self.journaled = entries;
-            }
-        }
-        Ok(has_end)
-    }
-
     /// The entries of a log frame; none if they are lost.
     fn entries_of(&self, frame: &FoundFrame) -> Result<Vec<LogEntry>, StorageError> {
         let Some(reference) = frame.reference else {
@@ -270,12 +239,14 @@ fn numbered(
     Ok(numbered.collect())
 }
 
-/// Verifies a Db as a start would, and returns the ids of the live frames in its state ring.
-fn live_frames(db: &Path) -> Result<BTreeSet<u64>, StorageError> {
+/// Verifies a Db as a start would. Returns the ids of the live frames in its state ring, and the
+/// journal that it names.
+fn read_intact_db(db: &Path) -> Result<(BTreeSet<u64>, Option<JournalRef>), StorageError> {
     let disk = Disk::open(db, &Options { read_only: true, ..Options::default() })?;
-    for key in ["vote", "floor", journal::KEY, segments::KEY] {
+    for key in ["vote", "floor", segments::KEY] {
         disk.get_meta(key)?;
     }
+    let mark = disk.get_meta(journal::KEY)?.and_then(|key| JournalRef::decode(&key)).flatten();
     disk.scan(RingName::Log, |_, _| Ok(()))?;
     let mut live = BTreeSet::new();
     let mut replaced = BTreeSet::new();
@@ -288,7 +259,7 @@ fn live_frames(db: &Path) -> Result<BTreeSet<u64>, StorageError> {
         Ok(())
     })?;
     disk.check_watermark()?;
-    Ok(&live - &replaced)
+    Ok((&live - &replaced, mark))
 }
 
 /// All complete frames in sled's file, in the order in which they were written.
