@@ -69,8 +69,8 @@ impl Config {
             "starting a member"
         );
         if let Some(wal_dir) = &self.wal_dir {
-            tracing::info!(wal_dir = %wal_dir.display(), "writes wait for fsync in the write-ahead log directory; its contents are also \
-                 written to the data directory");
+            tracing::info!(wal_dir = %wal_dir.display(), "writes wait for fsync in the write-ahead log directory; a start after a crash \
+                 needs its files");
         }
         if self.max_request_bytes > RECOMMENDED_REQUEST_BYTES {
             tracing::warn!(
