@@ -41,7 +41,7 @@ pub use file::{
     remove_orphans,
 };
 pub use pool::JournalPool;
-pub use read::{JournalContents, carve, predates, read_file, verify};
+pub use read::{JournalContents, carve, postdates, predates, read_file, verify};
 pub use retained::{Reference, Retained};
 
 use super::LogEntry;

@@ -42,6 +42,12 @@ fn journals(directory: &Path) -> Vec<PathBuf> {
     paths.filter(|path| path.extension().is_some_and(|it| it == "journal")).collect()
 }
 
+fn copy_journals(from: &Path, to: &Path) {
+    for path in journals(from) {
+        fs::copy(&path, to.join(path.file_name().expect("a name"))).expect("copied");
+    }
+}
+
 /// Where a file has a sample of this entry.
 fn find(path: &Path, index: u64) -> Option<u64> {
     let (bytes, sample) = (fs::read(path).expect("it reads"), entry(index).body.slice(900..932));
@@ -349,9 +355,7 @@ fn a_start_copies_what_lies_in_a_directory_that_it_does_not_use() {
     wait(|done| engine.append(Vec::new(), done));
     let [data, kept] = [&disks.data, &disks.wal].map(|it| copy(it.path()).expect("copied"));
     engine.close().expect("a healthy disk");
-    for path in journals(kept.path()) {
-        fs::copy(&path, disks.wal.path().join(path.file_name().expect("a name"))).expect("copied");
-    }
+    copy_journals(kept.path(), disks.wal.path());
     let (engine, _) = Engine::open(data.path(), Options::default(), &mut |_| Ok(())).expect("open");
     assert_eq!(journals(disks.wal.path()).len(), journals(kept.path()).len());
     let killed = Disks { data, wal: tempfile::tempdir().expect("a directory") }.kill(engine);
@@ -430,8 +434,13 @@ fn kill(member: &Member, directory: &Path) -> TempDir {
 
 /// The revision of a salvage, and whether it reports that the newest writes may be lost.
 fn salvaged(directory: &TempDir) -> (i64, bool) {
+    salvaged_with(directory, None)
+}
+
+fn salvaged_with(directory: &TempDir, wal_dir: Option<&Path>) -> (i64, bool) {
     let scratch = tempfile::tempdir().expect("a directory");
-    let source = SalvageSource { member: directory.path().into(), journal_dir: None };
+    let source =
+        SalvageSource { member: directory.path().into(), journal_dir: wal_dir.map(Into::into) };
     let found = salvage(&[source], scratch.path(), false).expect("it is readable");
     let newest_writes = found.losses.newest_writes;
     assert_eq!(found.losses, Losses { newest_writes, ..Losses::default() });
@@ -459,12 +468,15 @@ async fn a_salvage_finds_the_entries_or_reports_their_loss() {
 async fn a_salvage_does_not_miss_the_records_of_a_spare() {
     let directory = tempfile::tempdir().expect("a directory");
     let mut member = member_with_journal(directory.path(), 5 << 32).await;
+    let older = kill(&member, directory.path());
     member.put("large", &incompressible(0, 1_400_000)).await.expect("a put");
     member.settle().await;
     let engine = &member.opened.engine;
     wait(|done| engine.purge(member.opened.state.applied().expect("entries"), done));
     let killed = kill(&member, directory.path());
     assert_eq!(salvaged(&killed), (3, false));
+    copy_journals(killed.path(), older.path());
+    assert_eq!(salvaged(&older), (2, true), "older data needs what was cut off");
     journals(killed.path()).iter().for_each(|path| fs::remove_file(path).expect("removed"));
     assert_eq!(salvaged(&killed), (3, true), "the journal in use is missing too");
 }
@@ -478,14 +490,27 @@ async fn a_salvage_takes_nothing_from_the_journal_of_another_store() {
     let member = member_with_journal(own.path(), 5 << 32).await;
     (3..6).for_each(|index| append_put(&member, index, "ours"));
     let killed = kill(&member, own.path());
-    for path in journals(other.path()) {
-        fs::copy(&path, killed.path().join(path.file_name().expect("a name"))).expect("copied");
-    }
-    assert_eq!(salvaged(&killed), (5, false));
-    // Without the Db, the other journal might be that of a later start.
-    fs::remove_file(killed.path().join("db-1/db")).expect("removed");
+    copy_journals(other.path(), killed.path());
+    let wal_dir = Some(Path::new("/gone"));
+    assert_eq!(salvaged_with(&killed, wal_dir), (5, true));
+    // Now nothing names a journal.
+    fs::remove_dir_all(killed.path().join("db-1")).expect("removed");
+    fs::remove_file(killed.path().join(format!("rusd-{:016x}.journal", 5u64 << 32))).expect("own");
     let scratch = tempfile::tempdir().expect("a directory");
-    let source = SalvageSource { member: killed.path().into(), journal_dir: None };
+    let source = SalvageSource { member: killed.path().into(), journal_dir: Some("/gone".into()) };
     let found = salvage(&[source], scratch.path(), true).expect("it is readable");
-    assert!(found.losses.newest_writes && found.state.revision() <= 5, "{:?}", found.losses);
+    assert_eq!((found.state.revision(), found.losses.newest_writes), (2, true));
+}
+
+/// As with a snapshot of the volume from before the last start.
+#[tokio::test]
+async fn a_salvage_uses_or_reports_a_journal_that_is_newer_than_the_data() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let member = member_with_journal(directory.path(), 5 << 32).await;
+    let older = kill(&member, directory.path());
+    member.opened.engine.enable_journal(directory.path(), 6 << 32).expect("a journal");
+    (3..6).for_each(|index| append_put(&member, index, "newer"));
+    copy_journals(kill(&member, directory.path()).path(), older.path());
+    assert_eq!(salvaged(&older), (5, false));
+    assert_eq!(salvaged_with(&older, Some(Path::new("/gone"))), (2, true));
 }

@@ -158,6 +158,11 @@ pub fn predates(file: &Bytes, [id, epoch, _]: RecordId) -> bool {
     }
 }
 
+/// Whether the file was cut or reused after the epoch of this mark. The Db is then an older copy.
+pub fn postdates(file: &Bytes, mark: &JournalRef) -> bool {
+    record_at(file, 0).is_some_and(|([_, epoch, number, ..], _)| (epoch, number) > (mark.epoch, 0))
+}
+
 /// Verifies that the journal in use is readable, and has all records up to `last_durable`. Later
 /// ones may be half written. It reads one record at a time.
 pub fn verify(

@@ -1,13 +1,15 @@
 //! Which journals belong to a damaged member, and whether they hold its newest writes.
 //!
-//! A record does not name its cluster. So a file counts only if the Db or `SYNCED` names one of its
-//! run, because a `--wal-dir` may also hold the files of other members and of earlier clusters.
+//! A record does not name its cluster, and a `--wal-dir` may also hold the files of other members
+//! and of earlier clusters. The operator copies them all into the member directory. So if a member
+//! has that flag, a file counts only if the Db or `SYNCED` names one of its run.
 
 use super::Remains;
 use super::frames::DamagedFile;
 use crate::engine::journal::{self, JournalRef, RecordId, is_same_run};
 use crate::error::StorageError;
-use std::path::{Path, PathBuf};
+use std::collections::BTreeSet;
+use std::path::Path;
 
 impl Remains {
     /// Opens the member's journals, and takes the entries of the newest. `mark` is that of an
@@ -22,18 +24,11 @@ impl Remains {
     ) -> Result<bool, StorageError> {
         let referenced = self.log.iter().filter_map(|frame| Some(frame.reference?.journal));
         let named = [mark.map(|mark| mark.id), durable.map(|[id, ..]| id)];
-        let mut known: Vec<u64> = referenced.chain(named.into_iter().flatten()).collect();
-        known.dedup();
-        let beside = journal::list(member);
-        // If nothing names a run, the only one in the member directory is taken for its own.
-        let is_guessed = known.is_empty()
-            && !self.is_db_intact
-            && beside.array_windows().all(|[one, other]| is_same_run(one.0, other.0));
-        known.extend(beside.first().filter(|_| is_guessed).map(|(id, _)| *id));
-        let (mut own, unknown): (Vec<_>, Vec<_>) =
-            beside.into_iter().partition(|(id, _)| is_known(&known, *id));
-        let elsewhere = journal_dir.into_iter().flat_map(journal::list);
-        own.extend(elsewhere.filter(|(id, _)| is_known(&known, *id)));
+        let known = BTreeSet::from_iter(referenced.chain(named.into_iter().flatten()));
+        let is_known = |id: u64| known.iter().any(|it| is_same_run(*it, id));
+        let (mut own, doubtful): (Vec<_>, Vec<_>) = (journal::list(member).into_iter())
+            .partition(|(id, _)| journal_dir.is_none() || is_known(*id));
+        own.extend(journal_dir.into_iter().flat_map(journal::list).filter(|it| is_known(it.0)));
 
         let mut has_end = self.is_db_intact && mark.is_none();
         for (id, path) in own {
@@ -43,52 +38,36 @@ impl Remains {
             let Some(file) = DamagedFile::open(&path)? else { continue };
             let bytes = file.read(0..file.bytes);
             let (entries, last) = journal::carve(&bytes);
-            let durable_here = durable.filter(|[named, ..]| *named == id);
-            has_end |= match (mark, durable_here) {
-                (Some(mark), _) if mark.id != id => false,
+            has_end |= match (mark, durable.filter(|[named, ..]| *named == id)) {
+                (Some(mark), _) if mark.id != id || journal::postdates(&bytes, mark) => false,
                 // The Db has all that an earlier epoch had, so those records may be cut off.
                 (Some(mark), Some(record)) if record[1] < mark.epoch => {
                     !journal::predates(&bytes, record)
                 }
                 (_, Some(record)) => last >= Some(record),
-                (_, None) => mark.is_some() || is_guessed,
+                // A file of an unknown run is newer than all that `SYNCED` knows.
+                (_, None) => mark.is_some() || !is_known(id),
             };
             if entries.last().map(|it| it.position) > self.journaled.last().map(|it| it.position) {
                 self.journaled = entries;
             }
             self.journals.insert(id, file);
         }
-        if self.is_db_intact {
-            return Ok(has_end);
-        }
-        self.weigh_unknown(&unknown, has_end, durable)
-    }
 
-    /// Without the Db, a file of an unknown run may be that of a later start, which `SYNCED` has
-    /// missed. Its entries are not used, but they cast doubt on the end of the log.
-    fn weigh_unknown(
-        &mut self,
-        files: &[(u64, PathBuf)],
-        mut has_end: bool,
-        durable: Option<RecordId>,
-    ) -> Result<bool, StorageError> {
         // A start removes the journal of the run before, which `SYNCED` names until the next write.
-        let may_have_restarted = durable.is_some_and(|[id, ..]| !self.journals.contains_key(&id));
-        let mut is_in_doubt = false;
-        for (_, path) in files {
-            let Some(file) = DamagedFile::open(path)? else { continue };
+        let may_have_restarted =
+            !self.is_db_intact && durable.is_some_and(|[id, ..]| !self.journals.contains_key(&id));
+        for (_, path) in doubtful {
+            let Some(file) = DamagedFile::open(&path)? else { continue };
             let (entries, _) = journal::carve(&file.read(0..file.bytes));
             has_end |= may_have_restarted && entries.is_empty();
+            // It may also be that of a later start, which the Db and `SYNCED` have missed.
             if entries.last().map(|entry| entry.position) > self.last_entry() {
                 let path = path.display();
                 self.notes.push(format!("{path}: not used, because it may be another member's"));
-                is_in_doubt = true;
+                self.knows_end = false;
             }
         }
-        Ok(has_end && !is_in_doubt)
+        Ok(has_end)
     }
-}
-
-fn is_known(known: &[u64], id: u64) -> bool {
-    known.iter().any(|it| is_same_run(*it, id))
 }
