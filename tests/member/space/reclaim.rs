@@ -134,6 +134,7 @@ async fn writes_continue_during_defragmentation() {
     assert_eq!(value, value_of(2, 0));
 }
 
+/// It also waits for the purge of the log. A later purge would leave its journal behind as a spare.
 #[tokio::test]
 async fn a_defragmentation_is_finished_after_its_caller_has_left() {
     let mut cluster = Cluster::prepare(1, &[]);
@@ -146,11 +147,21 @@ async fn a_defragmentation_is_finished_after_its_caller_has_left() {
     cluster.start_all();
     cluster.wait_all().await;
     let mut client = cluster.client(0);
-    client.put("key", "value").await.expect("a put");
+    for number in 0..6 {
+        client.put("key", incompressible(number, 500_000)).await.expect("a put");
+    }
+    let journal_bytes = || -> u64 {
+        let files = std::fs::read_dir(cluster.members[0].data_dir.join("member")).expect("a list");
+        let is_journal = |path: &Path| path.extension().is_some_and(|it| it == "journal");
+        let journals = files.flatten().filter(|file| is_journal(&file.path()));
+        journals.map(|file| file.metadata().expect("a file").len()).sum()
+    };
+    assert!(journal_bytes() > 3 * MIB, "{}", journal_bytes());
     shim.stall();
     let mut request = tonic::Request::new(pb::DefragmentRequest {});
-    request.set_timeout(Duration::from_secs(2));
+    request.set_timeout(Duration::from_secs(4));
     client.maintenance.defragment(request).await.expect_err("the disk stalls");
     shim.resume();
     eventually("its end", || async { cluster.log(0).contains("defragmented").then_some(()) }).await;
+    assert_eq!(journal_bytes(), MIB);
 }

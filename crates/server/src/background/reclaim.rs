@@ -206,13 +206,18 @@ async fn trim_log(server: &Server) {
         server.members.presence(),
         consensus.applied_index().saturating_sub(catchup),
     );
+    let covered = consensus.snapshot_index();
+    let needs_snapshot = covered < consensus.applied_index();
     if is_needed || consensus.make_snapshot().await.is_err() {
         return;
     }
-    for _ in 0..TRIM_ATTEMPTS {
-        if server.engine.log_bytes() <= retention_bytes(&server.state, &server.engine) {
-            return;
-        }
+    let (deadline, mut attempts) = (Instant::now() + server.config.request_timeout(), 0);
+    while server.engine.log_bytes() > retention_bytes(&server.state, &server.engine)
+        && attempts < TRIM_ATTEMPTS
+        && Instant::now() < deadline
+    {
+        // The purger needs the snapshot first, which takes as long as the disk's syncs.
+        attempts += usize::from(!needs_snapshot || consensus.snapshot_index() > covered);
         tokio::time::sleep(PURGE_RETRY_DELAY).await;
     }
 }
