@@ -98,7 +98,7 @@ pub fn connected_members(cluster: &Cluster) -> Vec<usize> {
 pub async fn served_by(cluster: &Cluster, seats: &[usize]) {
     let (mut started, mut has_reset) = (Instant::now(), false);
     for &seat in seats {
-        while let Err(error) = serves(cluster, seat).await {
+        while let Err(error) = has_recovered(cluster, seat).await {
             if started.elapsed() > cluster.world.progress_timeout() {
                 if !has_reset && reset_former_members(cluster, seat).await {
                     (started, has_reset) = (Instant::now(), true);
@@ -112,6 +112,14 @@ pub async fn served_by(cluster: &Cluster, seats: &[usize]) {
     }
     cluster.has_bootstrapped.set(true);
     println!("all members serve after {:.1?}", started.elapsed());
+}
+
+/// A member that shuts down still answers on its open connections, but accepts no new ones. So only
+/// the response of its next process counts.
+async fn has_recovered(cluster: &Cluster, seat: usize) -> Result<(), String> {
+    let was_stopping = cluster.seats[seat].is_stopping.get();
+    serves(cluster, seat).await?;
+    if was_stopping { Err("it has not finished its shutdown".into()) } else { Ok(()) }
 }
 
 /// A member of 0.5.0 can keep a dead connection for minutes. As the leader it then sends no entries

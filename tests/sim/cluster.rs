@@ -56,6 +56,8 @@ pub struct Seat {
     pub resets: Cell<usize>,
     /// Its present process has met a fault that allows it to exit.
     pub may_exit: Cell<bool>,
+    /// Its present process was told to shut down.
+    pub is_stopping: Cell<bool>,
     /// It is joining or leaving, or has lost data. Any of its processes may exit.
     pub is_in_transition: Cell<bool>,
     /// It has served a client, so it has joined, and its vote counts.
@@ -387,6 +389,7 @@ impl Cluster {
         state.is_asleep.set(false);
         state.starts.set(state.starts.get() + 1);
         state.may_exit.set(is_fatal(state.disk.get()));
+        state.is_stopping.set(false);
         state.had_disk_fault.set(state.disk.get() != self.healthy_disk(seat));
         if state.is_former.get() && has_retained_frames(seat) {
             println!("{} was not shut down, so it cannot be rolled back yet", name(seat));
@@ -453,6 +456,7 @@ impl Cluster {
             return self.restart(seat);
         }
         state.may_exit.set(true);
+        state.is_stopping.set(true);
         self.execute(Command::Signal(host(seat), libc::SIGTERM));
     }
 
