@@ -167,7 +167,9 @@ impl<'a> Task<'a> {
         // After a fault or an earlier attempt, a change may still be on its way.
         let is_undisturbed =
             self.faults_at_start == Some(faults) && faults == cluster.pairs.fault_count();
-        if !outcome.is_success() && is_undisturbed {
+        // A lagging member that removes itself may exit before it responds. That is no refusal.
+        let is_unanswered = outcome.output.contains("code = Unavailable desc = transport error");
+        if !outcome.is_success() && is_undisturbed && !is_unanswered {
             // A member that lags, such as a standby, may apply an earlier change meanwhile.
             let newest = before.iter().flatten().max().map(|(_, roles)| roles);
             for (before, after) in before.iter().zip(roles(cluster).await) {
