@@ -168,7 +168,9 @@ impl<'a> Task<'a> {
         let is_undisturbed =
             self.faults_at_start == Some(faults) && faults == cluster.pairs.fault_count();
         // A lagging member that removes itself may exit before it responds. That is no refusal.
-        let is_unanswered = outcome.output.contains("code = Unavailable desc = transport error");
+        let is_unanswered = self.words.join(" ").starts_with("ctl member remove ")
+            && self.endpoints.iter().all(|seat| cluster.seats[*seat].is_in_transition.get())
+            && outcome.output.contains("code = Unavailable desc = transport error");
         if !outcome.is_success() && is_undisturbed && !is_unanswered {
             // A member that lags, such as a standby, may apply an earlier change meanwhile.
             let newest = before.iter().flatten().max().map(|(_, roles)| roles);
