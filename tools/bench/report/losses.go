@@ -157,12 +157,18 @@ func (t tally) section() string {
 		return text + "The stored results have no loss.\n"
 	}
 	text += "| workload | measure | etcd | rusd | rusd / etcd | cause |\n|---|---|---:|---:|---|---|\n"
+	previous := ""
 	for _, c := range t.losses {
 		w, measure := c.workload, strings.TrimSuffix(c.title, ", "+c.workload.ID) // The workload has its own column.
 		if c.metric.Unit != "" {
 			measure += " (" + c.metric.Unit + ")"
 		}
-		cause := strings.ReplaceAll(cmp.Or(t.suite.Reasons[w.ID+" "+c.metric.ID], "cause not measured"), "|", "&#124;")
+		reason := t.suite.Reasons[w.ID+" "+c.metric.ID]
+		cause := strings.ReplaceAll(cmp.Or(reason, "cause not measured"), "|", "&#124;")
+		if reason != "" && reason == previous {
+			cause = "As above."
+		}
+		previous = reason
 		text += fmt.Sprintf("| `%s` | %s | %s | %s | %s | %s |\n", w.ID, measure,
 			w.atLeast("etcd", c.metric.ID)+repeated(w.Values("etcd", c.metric.ID)), repeated(w.Values("rusd", c.metric.ID)), c.text, cause)
 	}

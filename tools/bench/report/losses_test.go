@@ -19,9 +19,27 @@ func both(w *Workload, metric string, etcd, rusd float64) *Workload {
 
 func TestLossesWithoutAPublishedRowCount(t *testing.T) {
 	w := both(measured("list-pages", "time_s", pair{1, 3}, pair{1, 3}), "cpu_s", 1, 2)
+	w.Title = "a paged LIST"
 	dir := publishedIn(t, Suite{Reasons: map[string]string{"list-pages time_s": "It reads a | b."}}, headline(), w)
 	expect(t, lossTable(t, dir), "| `list-pages` | time (s) | 1.00 | 3.00 | 3.00x | It reads a &#124; b. |", "| 2.00x | cause not measured |")
-	expect(t, read(t, dir, readmeFile), "[2 of the 3 ratios](docs/benchmarks.md#losses) of 2 workloads", "| time, list-pages |  | 3.00x, **loss** |")
+	expect(t, read(t, dir, readmeFile), "[2 of the 3 ratios](docs/benchmarks.md#losses) of 2 workloads", "| a paged LIST (time) |  | 3.00x, **loss** |")
+}
+
+func TestACauseIsNotRepeatedInTheNextRow(t *testing.T) {
+	reasons := map[string]string{"list-pages time_s": "It reads.", "list-whole time_s": "It reads.", "restart time_s": "It reads."}
+	workloads := []*Workload{headline()}
+	for _, id := range []string{"list-pages", "list-stream", "list-whole", "restart"} {
+		workloads = append(workloads, measured(id, "time_s", pair{1, 3}, pair{1, 3}))
+	}
+	var causes []string
+	for line := range strings.Lines(lossTable(t, publishedIn(t, Suite{Reasons: reasons}, workloads...))) {
+		if _, cause, isRow := strings.Cut(line, "3.00x | "); isRow {
+			causes = append(causes, strings.TrimSuffix(cause, " |\n"))
+		}
+	}
+	if got, want := strings.Join(causes, "; "), "It reads.; cause not measured; It reads.; As above."; got != want {
+		t.Errorf("the causes are %q, not %q", got, want)
+	}
 }
 
 func TestALossIsClearAndInEveryRound(t *testing.T) {

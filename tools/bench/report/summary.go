@@ -24,6 +24,10 @@ func summarize(shown []comparison, all tally, aboutCargo string) (summary, chart
 	if lost := all.lostRatios(); len(lost) > 0 {
 		worst := slices.MaxFunc(lost, func(a, b comparison) int { return cmp.Compare(a.factor(), b.factor()) })
 		if !slices.Contains(shown, worst) {
+			// A reader of the README does not know the names of the workloads.
+			if measure, isUnpublished := strings.CutSuffix(worst.title, ", "+worst.workload.ID); isUnpublished {
+				worst.title = fmt.Sprintf("%s (%s)", worst.workload.Title, measure)
+			}
 			shown = append(shown, worst)
 		}
 	}
