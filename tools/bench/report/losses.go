@@ -49,24 +49,28 @@ func (w *Workload) ratesDiffer() bool {
 	return slices.Contains(unpacedWorkloads, w.ID) || len(w.Values("rusd", "rate")) > 0 || len(w.Values("rusd", "events_rate")) > 0
 }
 
-// isLoss reports whether rusd is worse than etcd in every round, and by more than the tolerance in the median.
+// isLoss reports whether rusd is worse than etcd in more than two thirds of the rounds, and by more than the tolerance in the median.
+// If it had to be worse in all of them, running more rounds would hide a loss.
 func (c comparison) isLoss() bool {
 	if !c.workload.isResult(c.metric.ID) {
 		return false
 	}
 	etcd, rusd := c.workload.Values("etcd", c.metric.ID), c.workload.Values("rusd", c.metric.ID)
 	var factors []float64
+	lost := 0
 	for round := range min(len(etcd), len(rusd)) {
 		larger, smaller := rusd[round], etcd[round]
 		if c.metric.Higher {
 			larger, smaller = smaller, larger
 		}
-		if larger <= max(smaller, 0) {
-			return false
+		factor := 1.0 // The median is among the lost rounds, so the size of a win does not matter.
+		if larger > max(smaller, 0) {
+			factor = larger / max(smaller, 0) // Division by zero gives infinity.
+			lost++
 		}
-		factors = append(factors, larger/max(smaller, 0)) // Division by zero gives infinity.
+		factors = append(factors, factor)
 	}
-	return Median(factors) > toleranceFactor
+	return 3*lost > 2*len(factors) && Median(factors) > toleranceFactor
 }
 
 // tally compares every result of every stored workload, whether or not it has a published row.
@@ -148,7 +152,8 @@ func (t tally) aboutMissing() string {
 
 // section renders all losses with their causes.
 func (t tally) section() string {
-	text := fmt.Sprintf("\n## Losses\n\nA loss is any stored result that is worse than etcd's in every round, and by more than %.0f %% in the median.", 100*(toleranceFactor-1))
+	text := fmt.Sprintf("\n## Losses\n\nA loss is any stored result that is worse than etcd's in more than two thirds of the rounds, "+
+		"and by more than %.0f %% in the median.", 100*(toleranceFactor-1))
 	if t.peaksOmitted > 0 {
 		text += fmt.Sprintf("\nOf the peaks of memory and disk usage, %d are not compared, because the servers ran at different rates.", t.peaksOmitted)
 	}

@@ -42,7 +42,7 @@ func TestACauseIsNotRepeatedInTheNextRow(t *testing.T) {
 	}
 }
 
-func TestALossIsClearAndInEveryRound(t *testing.T) {
+func TestALossIsClearAndInMostRounds(t *testing.T) {
 	for _, c := range []struct {
 		metric string
 		rounds []pair
@@ -51,6 +51,9 @@ func TestALossIsClearAndInEveryRound(t *testing.T) {
 		{"cpu_ms", []pair{{100, 106}, {100, 106}}, true},
 		{"cpu_ms", []pair{{100, 104}, {100, 104}}, false},
 		{"cpu_ms", []pair{{100, 200}, {100, 99}, {100, 200}}, false},
+		{"cpu_ms", []pair{{100, 200}, {100, 99}, {100, 200}, {100, 200}}, true},
+		{"cpu_ms", []pair{{100, 200}, {100, 99}, {100, 200}, {100, 200}, {100, 100}}, false},
+		{"errors", []pair{{0, 3}, {0, 0}, {0, 1}, {0, 2}}, true},
 		{"rate", []pair{{106, 100}, {106, 100}}, true},
 		{"rate", []pair{{104, 100}, {104, 100}}, false},
 		{"rate", []pair{{100, 0}, {100, 0}}, true},
