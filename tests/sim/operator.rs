@@ -22,9 +22,6 @@ const DISTANT_LATENCY: Nanos = 250 * MILLISECOND;
 const DESCRIBE_TIMEOUT: Duration = Duration::from_secs(3);
 /// A command may wait this long for a member, beyond what the cluster needs.
 const MEMBER_TIMEOUT: Duration = Duration::from_secs(60);
-/// A cut-over makes about 35 requests, one after the other. Through a busy follower, each takes
-/// about four round trips between the members, because it waits for the batch before its own.
-const COPY_ROUND_TRIPS: u32 = 35 * 4;
 
 /// How a command has ended.
 pub struct Outcome {
@@ -85,10 +82,7 @@ pub async fn run_for_ever(cluster: &Cluster, seat: Option<usize>, words: Vec<Str
 
 /// The same for a command that must end by itself.
 pub async fn run_quietly(cluster: &Cluster, seat: Option<usize>, words: Vec<String>) -> Outcome {
-    let round_trips = if words[0] == "copy" { COPY_ROUND_TRIPS } else { 0 };
-    let on_the_wire = cluster.world.longest_round_trip() * round_trips;
-    let timeout = cluster.world.progress_timeout() + MEMBER_TIMEOUT + on_the_wire;
-    let command = words[0].clone();
+    let (command, timeout) = (words[0].clone(), cluster.world.progress_timeout() + MEMBER_TIMEOUT);
     match tokio::time::timeout(timeout, run_for_ever(cluster, seat, words)).await {
         Ok(outcome) if outcome.code.is_some() => outcome,
         Ok(outcome) => cluster.fail(format!("{command} has crashed: {}", outcome.output)).await,

@@ -281,12 +281,6 @@ impl World {
         Duration::from_secs(20) + self.election_timeout * 20 + self.longest_sync() * 100
     }
 
-    /// The longest round trip that the healthy links between the members can take.
-    pub fn longest_round_trip(&self) -> Duration {
-        let delays = self.links.iter().flatten().map(|link| link.latency + link.jitter);
-        Duration::from_nanos(delays.max().unwrap_or(0)) * 2
-    }
-
     /// The mean of the slowest healthy disk.
     pub fn longest_sync(&self) -> Duration {
         Duration::from_nanos(self.seats.iter().map(|seat| seat.sync_time).max().unwrap_or(0))
