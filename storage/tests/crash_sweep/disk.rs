@@ -311,6 +311,8 @@ impl DataChange {
 /// Writes an image to `directory`, with holes where a file has only zeros.
 fn write(names: &Names, files: &BTreeMap<usize, Vec<u8>>, directory: &Path) {
     use std::os::unix::fs::FileExt;
+    // Comparing whole blocks is much faster than looking at each byte.
+    static HOLE: [u8; 64 << 10] = [0; _];
     std::fs::create_dir_all(directory).expect("creatable");
     for (path, node) in names {
         let path = directory.join(path);
@@ -320,9 +322,9 @@ fn write(names: &Names, files: &BTreeMap<usize, Vec<u8>>, directory: &Path) {
                 let content = &files[file];
                 let out = std::fs::File::create(path).expect("creatable");
                 out.set_len(content.len() as u64).expect("room");
-                for (at, block) in content.chunks(64 << 10).enumerate() {
-                    if block.iter().any(|byte| *byte != 0) {
-                        out.write_all_at(block, (at * (64 << 10)) as u64).expect("writable");
+                for (at, block) in content.chunks(HOLE.len()).enumerate() {
+                    if !HOLE.starts_with(block) {
+                        out.write_all_at(block, (at * HOLE.len()) as u64).expect("writable");
                     }
                 }
             }
