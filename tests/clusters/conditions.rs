@@ -110,6 +110,47 @@ async fn distant_members_keep_their_leader_and_serve() {
     assert_eq!(leadership(&cluster).await, (follower, term + 1));
 }
 
+/// The leader of five reaches only one follower, so its own read can't be confirmed. Another
+/// follower's request is the third confirmation, and must not wait for that read.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_followers_read_does_not_wait_for_the_leaders_reads() {
+    let mut cluster = Cluster::prepare(5, &["--election-timeout=20000"]);
+    let bridges = bridge::before_all(&mut cluster).await;
+    cluster.start_all();
+    cluster.wait_all().await;
+    client(&cluster, 0).put("k", "v").await.expect("a write");
+    wait_equal(&cluster, &[0, 1, 2, 3, 4]).await;
+    let (leader, _) = leadership(&cluster).await;
+    let [reader, reached, others @ ..] = [1, 2, 3, 4].map(|step| (leader + step) % 5);
+    let (at_leader, at_reader) = (client(&cluster, leader), client(&cluster, reader));
+    let waits = async |member: usize, before: usize| {
+        let has_grown = || async { (read_warnings(&cluster, member) > before).then_some(()) };
+        eventually("a read that waits", has_grown).await;
+    };
+
+    others.iter().chain([&reader]).for_each(|member| bridges[*member].silence());
+    let before = read_warnings(&cluster, leader);
+    let behind_it = async {
+        waits(leader, before).await;
+        at_reader.get("k").await
+    };
+    tokio::select! {
+        read = at_leader.get("k") => panic!("the leader's read has ended first: {read:?}"),
+        read = behind_it => assert!(read.expect("a linearizable read").is_some()),
+    }
+
+    bridges[reached].silence();
+    let before = read_warnings(&cluster, reader);
+    tokio::select! {
+        read = at_reader.get("k") => panic!("two of five have confirmed a read: {read:?}"),
+        () = waits(reader, before) => {}
+    }
+}
+
+fn read_warnings(cluster: &Cluster, member: usize) -> usize {
+    cluster.log(member).matches("waiting for ReadIndex response took too long").count()
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn a_new_leader_does_not_send_its_log_again() {
     let mut cluster = Cluster::prepare(3, &FLAGS);

@@ -8,7 +8,8 @@
 //!           -> a quorum proves that no newer commit was served before the batch started
 //! follower: requests the index from the leader. The request doubles as this follower's
 //!           confirmation: it was sent, and the index taken, after its reads started. With three
-//!           members no further RPC is needed
+//!           voters no further RPC is needed. With more, the leader asks the missing ones at once,
+//!           without waiting for a batch of its own
 //! both:     wait until the index is applied locally
 //! ```
 //!
@@ -55,8 +56,8 @@ struct ReadIndexInner {
     batches: Batcher<Result<u64, Stopped>>,
     /// Batches the taking of read indexes that no quorum has confirmed yet.
     indexes: Batcher<Result<Arc<Unconfirmed>, AttemptError>>,
-    /// The members that confirmed last time, which are asked first.
-    last_confirmers: Mutex<BTreeSet<u64>>,
+    /// The order in which voters are asked. Those that confirmed most recently come first.
+    last_confirmers: Mutex<Vec<u64>>,
     request_timeout: Duration,
     failures: ReadIndexFailures,
     source: OnceLock<IndexSource>,
@@ -125,10 +126,18 @@ impl Unconfirmed {
         self.voters.iter().all(|set| set.intersection(granted).count() > set.len() / 2)
     }
 
-    /// Whether this leader and the follower `from`, which has confirmed `granted_term`, are a
-    /// quorum for this index.
-    fn is_granted(&self, me: u64, from: u64, granted_term: u64) -> bool {
-        self.term == granted_term && self.is_quorum(&BTreeSet::from([me, from]))
+    /// Returns the members that need not be asked: this leader, and the follower `from` if its
+    /// request has confirmed the term of this index.
+    fn granted_by(&self, me: u64, from: u64, granted_term: u64) -> BTreeSet<u64> {
+        BTreeSet::from([me, if self.term == granted_term { from } else { me }])
+    }
+
+    /// How many voters must still confirm. During a change of the voters, all are asked.
+    fn missing(&self, granted: &BTreeSet<u64>) -> usize {
+        match &self.voters[..] {
+            [set] => (set.len() / 2 + 1).saturating_sub(set.intersection(granted).count()),
+            _ => usize::MAX,
+        }
     }
 }
 
@@ -246,13 +255,13 @@ impl ReadIndex {
         if inner.consensus.believed_leader() != inner.consensus.member_id() {
             return Err(pb::Refusal::NotLeader);
         }
-        // The batch in flight must finish first.
         let deadline = Instant::now() + inner.consensus.timeouts().round_trip * 2;
-        if let Ok(Some(index)) =
-            tokio::time::timeout_at(deadline, inner.index_granted(from, granted_term)).await
-        {
-            return Ok(index);
+        match tokio::time::timeout_at(deadline, inner.index_for(from, granted_term)).await {
+            Ok(Some(index)) => return Ok(index),
+            Ok(None) => {}
+            Err(_) => return Err(pb::Refusal::Unconfirmed),
         }
+        // That attempt has failed. A batch retries until the deadline.
         match tokio::time::timeout_at(deadline, inner.index()).await {
             Ok(Ok(index)) => Ok(index),
             Ok(Err(Stopped)) => Err(pb::Refusal::Stopped),
@@ -321,22 +330,19 @@ impl ReadIndexInner {
         }
     }
 
-    /// Returns the index if the requester's grant and this member's own vote form a quorum.
-    async fn index_granted(&self, from: u64, granted_term: u64) -> Option<u64> {
-        // With more than three voters, two votes are not a quorum.
-        if granted_term == 0 || self.consensus.raft().voter_ids().count() > 3 {
-            return None;
-        }
+    /// Makes one attempt for a follower. Its request already stands for a batch of reads, so
+    /// waiting for a batch here too would only add a round trip.
+    async fn index_for(&self, from: u64, granted_term: u64) -> Option<u64> {
         let taken =
             self.indexes.join(|| async { self.take_index().await.map(Arc::new) }).await.ok()?;
-        let me = self.consensus.member_id();
-        let leads = self.consensus.vote().confirms(taken.term, me);
-        (leads && taken.is_granted(me, from, granted_term)).then_some(taken.index)
+        let granted = taken.granted_by(self.consensus.member_id(), from, granted_term);
+        self.confirm(&taken, granted).await.then_some(taken.index)
     }
 
     async fn index_as_leader(&self) -> Result<u64, AttemptError> {
         let taken = self.take_index().await?;
-        if self.confirm(&taken).await { Ok(taken.index) } else { Err(AttemptError::Unconfirmed) }
+        let granted = BTreeSet::from([self.consensus.member_id()]);
+        self.confirm(&taken, granted).await.then_some(taken.index).ok_or(AttemptError::Unconfirmed)
     }
 
     /// Takes an unconfirmed read index for a batch that starts with this call.
@@ -393,23 +399,23 @@ impl ReadIndexInner {
         (last == applied).then(|| Unconfirmed { index: applied.index + 1, term, voters })
     }
 
-    /// Whether a quorum of each voter set knows of no newer leader.
-    async fn confirm(&self, taken: &Unconfirmed) -> bool {
+    /// Whether a quorum of each voter set knows of no newer leader. The members in `granted`
+    /// count without being asked.
+    async fn confirm(&self, taken: &Unconfirmed, mut granted: BTreeSet<u64>) -> bool {
         let (me, term, voters) = (self.consensus.member_id(), taken.term, &taken.voters);
         if !self.consensus.vote().confirms(term, me) {
             return false;
         }
-        let mut granted = BTreeSet::from([me]);
         if taken.is_quorum(&granted) {
             return true;
         }
         let others: BTreeSet<u64> =
             voters.iter().flatten().copied().filter(|id| *id != me).collect();
-        let mut later = self.in_order(others);
+        let mut order = self.in_order(others);
+        let unasked = granted.clone();
+        let mut to_send = Vec::from_iter(order.iter().copied().filter(|id| !unasked.contains(id)));
+        let mut later = to_send.split_off(taken.missing(&granted).min(to_send.len()));
         let mut responses = FuturesUnordered::new();
-        let mut to_send = later
-            .drain(..if voters.len() == 1 { voters[0].len() / 2 } else { later.len() })
-            .collect::<Vec<_>>();
         let mut hedge = std::pin::pin!(tokio::time::sleep(HEDGE_DELAY));
         loop {
             responses.extend(to_send.drain(..).map(|id| self.confirm_by(id, term)));
@@ -429,20 +435,18 @@ impl ReadIndexInner {
         if !responses.is_empty() {
             tokio::spawn(responses.for_each(|_| std::future::ready(())));
         }
-        let mut last_confirmers = self.last_confirmers.lock();
-        if *last_confirmers != granted {
-            *last_confirmers = granted;
-        }
+        // A follower's request does not move it up, because it may be far away.
+        order.sort_by_key(|id| !granted.contains(id) || unasked.contains(id));
+        *self.last_confirmers.lock() = order;
         true
     }
 
-    /// Orders the members so that those that confirmed last time come first.
-    fn in_order(&self, ids: BTreeSet<u64>) -> Vec<u64> {
-        let last_confirmers = self.last_confirmers.lock();
-        let (mut first, rest): (Vec<u64>, Vec<u64>) =
-            ids.into_iter().partition(|id| last_confirmers.contains(id));
-        first.extend(rest);
-        first
+    /// Orders the members so that those that confirmed most recently come first.
+    fn in_order(&self, mut ids: BTreeSet<u64>) -> Vec<u64> {
+        let mut order = self.last_confirmers.lock().clone();
+        order.retain(|id| ids.remove(id));
+        order.extend(ids);
+        order
     }
 
     fn confirm_by(&self, id: u64, term: u64) -> impl Future<Output = (u64, bool)> + Send + 'static {

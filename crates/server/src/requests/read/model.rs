@@ -153,8 +153,13 @@ impl Model for Reads {
             Action::ServeRequest => {
                 let (follower, leader, granted_term) = state.request.take()?;
                 let taken = self.take_index(&state, leader)?;
-                state.served =
-                    taken.is_granted(leader, follower, granted_term).then_some(taken.index);
+                let granted = taken.granted_by(leader, follower, granted_term);
+                if taken.is_quorum(&granted) {
+                    state.served = Some(taken.index);
+                } else {
+                    let Unconfirmed { index, term, .. } = taken;
+                    state.batch = Some(Batch { leader, term, index, granted });
+                }
             }
             Action::StartBatch(leader) if is_idle => {
                 let Unconfirmed { index, term, .. } = self.take_index(&state, leader)?;
