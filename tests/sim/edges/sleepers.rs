@@ -44,7 +44,7 @@ fn fall_asleep(cluster: &Cluster, seat: usize) {
 }
 
 /// The leader wakes without the other voters, and still believes that it leads. So do the standbys,
-/// whose word must not count.
+/// whose word must not count. Of five voters, a follower sleeps beside it, and the two are no quorum.
 async fn read_from_deposed_leader(
     cluster: &Cluster,
     seat: usize,
@@ -52,11 +52,15 @@ async fn read_from_deposed_leader(
     client: Client,
     key: &str,
 ) {
+    let (followers, others) = others.split_at(usize::from(others.len() >= 4));
     faults::break_links(cluster, |from, to| others.contains(&from) != others.contains(&to), cut);
-    fall_asleep(cluster, seat);
+    let sleepers = [&[seat], followers].concat();
+    sleepers.iter().for_each(|sleeper| fall_asleep(cluster, *sleeper));
     until_ok_at(others[0], async |client| client.put(key, "new").await).await;
-    cluster.seats[seat].is_asleep.set(false);
-    cluster.execute(Command::Wake(host(seat)));
+    for sleeper in sleepers {
+        cluster.seats[sleeper].is_asleep.set(false);
+        cluster.execute(Command::Wake(host(sleeper)));
+    }
     let check = |reader: usize, read: Option<Option<Vec<u8>>>| {
         if read == Some(None) {
             cluster
@@ -64,16 +68,17 @@ async fn read_from_deposed_leader(
         }
     };
     // A standby refuses reads until it has heard from its leader again.
-    let from_standby = async |standby: usize| {
+    let from_follower = async |follower: usize| {
         let end = Instant::now() + cluster.world.election_timeout;
         while Instant::now() < end {
-            let read = request(standby, RETRY_DELAY, async |client| client.get(key).await).await;
-            check(standby, read.ok());
+            let read = request(follower, RETRY_DELAY, async |client| client.get(key).await).await;
+            check(follower, read.ok());
             sleep(RETRY_DELAY / 4).await;
         }
     };
     let from_leader = async { check(seat, client.get(key).await.ok()) };
-    tokio::join!(from_leader, join_all(cluster.standbys().into_iter().map(from_standby)));
+    let readers = [&cluster.standbys(), followers].concat();
+    tokio::join!(from_leader, join_all(readers.into_iter().map(from_follower)));
     faults::heal(cluster);
 }
 
