@@ -44,7 +44,7 @@ fn fall_asleep(cluster: &Cluster, seat: usize) {
 }
 
 /// The leader wakes without the other voters, and still believes that it leads. So do the standbys,
-/// whose word must not count. Of five voters, a follower sleeps beside it, and the two are no quorum.
+/// whose word must not count. As many followers sleep beside it as leave the others a quorum.
 async fn read_from_deposed_leader(
     cluster: &Cluster,
     seat: usize,
@@ -52,7 +52,7 @@ async fn read_from_deposed_leader(
     client: Client,
     key: &str,
 ) {
-    let (followers, others) = others.split_at(usize::from(others.len() >= 4));
+    let (followers, others) = others.split_at(others.len().saturating_sub(2) / 2);
     faults::break_links(cluster, |from, to| others.contains(&from) != others.contains(&to), cut);
     let sleepers = [&[seat], followers].concat();
     sleepers.iter().for_each(|sleeper| fall_asleep(cluster, *sleeper));
@@ -69,9 +69,10 @@ async fn read_from_deposed_leader(
     };
     // A standby refuses reads until it has heard from its leader again.
     let from_follower = async |follower: usize| {
+        let timeout = RETRY_DELAY + cluster.world.election_timeout / 2;
         let end = Instant::now() + cluster.world.election_timeout;
         while Instant::now() < end {
-            let read = request(follower, RETRY_DELAY, async |client| client.get(key).await).await;
+            let read = request(follower, timeout, async |client| client.get(key).await).await;
             check(follower, read.ok());
             sleep(RETRY_DELAY / 4).await;
         }
