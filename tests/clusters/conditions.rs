@@ -115,9 +115,13 @@ async fn distant_members_keep_their_leader_and_serve() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_followers_read_does_not_wait_for_the_leaders_reads() {
     let mut cluster = Cluster::prepare(5, &["--election-timeout=20000"]);
+    (0..5).for_each(|member| bridge::disable_tunnels(&mut cluster, member));
     let bridges = bridge::before_all(&mut cluster).await;
     cluster.start_all();
     cluster.wait_all().await;
+    // The reader will get no more entries, so the cluster's own first writes must be over.
+    let has_version = || async { cluster.log(0).contains("initial cluster version").then_some(()) };
+    eventually("the cluster's version", has_version).await;
     client(&cluster, 0).put("k", "v").await.expect("a write");
     wait_equal(&cluster, &[0, 1, 2, 3, 4]).await;
     let (leader, _) = leadership(&cluster).await;

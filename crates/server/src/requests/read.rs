@@ -15,6 +15,8 @@
 //!
 //! A single-member cluster skips ReadIndex: see [`rusd_storage::raft::SingleMemberTracker`].
 
+mod order;
+
 use crate::Error;
 use crate::consensus::Consensus;
 use crate::consensus::waiters::Waiters;
@@ -24,6 +26,7 @@ use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
 use openraft::errors::RaftError;
 use openraft::raft::linearizable_read::LinearizerOption;
+use order::VoterOrder;
 use parking_lot::Mutex;
 use rusd_network::{Client, TrafficClass, pb};
 use rusd_storage::apply::State;
@@ -54,10 +57,7 @@ struct ReadIndexInner {
     state: Arc<State>,
     engine: Engine,
     batches: Batcher<Result<u64, Stopped>>,
-    /// Batches the taking of read indexes that no quorum has confirmed yet.
-    indexes: Batcher<Result<Arc<Unconfirmed>, AttemptError>>,
-    /// The order in which voters are asked. Those that confirmed most recently come first.
-    last_confirmers: Mutex<Vec<u64>>,
+    order: VoterOrder,
     request_timeout: Duration,
     failures: ReadIndexFailures,
     source: OnceLock<IndexSource>,
@@ -111,6 +111,14 @@ fn is_due(last: &Mutex<Option<Instant>>, delay: Duration) -> bool {
     is_due
 }
 
+/// What a follower confirms by requesting a read index.
+#[derive(Clone, Copy)]
+struct Grant {
+    from: u64,
+    /// The term in which it accepted this leader when it sent the request, or 0.
+    term: u64,
+}
+
 /// A read index taken as the leader, and the voters that can confirm the leadership.
 struct Unconfirmed {
     /// The read index, 1-based as in etcd.
@@ -126,10 +134,11 @@ impl Unconfirmed {
         self.voters.iter().all(|set| set.intersection(granted).count() > set.len() / 2)
     }
 
-    /// Returns the members that need not be asked: this leader, and the follower `from` if its
-    /// request has confirmed the term of this index.
-    fn granted_by(&self, me: u64, from: u64, granted_term: u64) -> BTreeSet<u64> {
-        BTreeSet::from([me, if self.term == granted_term { from } else { me }])
+    /// Returns the members that need not be asked: this leader, and a follower whose request has
+    /// confirmed the term of this index.
+    fn granted_by(&self, me: u64, grant: Option<Grant>) -> BTreeSet<u64> {
+        let follower = grant.filter(|grant| grant.term == self.term).map(|grant| grant.from);
+        follower.into_iter().chain([me]).collect()
     }
 
     /// How many voters must still confirm. During a change of the voters, all are asked.
@@ -164,8 +173,7 @@ impl ReadIndex {
             state,
             engine,
             batches: Batcher::default(),
-            indexes: Batcher::default(),
-            last_confirmers: Mutex::default(),
+            order: VoterOrder::default(),
             request_timeout,
             failures: ReadIndexFailures::default(),
             source: OnceLock::new(),
@@ -255,14 +263,10 @@ impl ReadIndex {
         if inner.consensus.believed_leader() != inner.consensus.member_id() {
             return Err(pb::Refusal::NotLeader);
         }
-        let deadline = Instant::now() + inner.consensus.timeouts().round_trip * 2;
-        match tokio::time::timeout_at(deadline, inner.index_for(from, granted_term)).await {
-            Ok(Some(index)) => return Ok(index),
-            Ok(None) => {}
-            Err(_) => return Err(pb::Refusal::Unconfirmed),
-        }
-        // That attempt has failed. A batch retries until the deadline.
-        match tokio::time::timeout_at(deadline, inner.index()).await {
+        // The request already stands for a batch of reads. Waiting for a batch here too would only
+        // add a round trip.
+        let index = Box::pin(inner.fetch_index(Some(Grant { from, term: granted_term })));
+        match tokio::time::timeout(inner.consensus.timeouts().round_trip * 2, index).await {
             Ok(Ok(index)) => Ok(index),
             Ok(Err(Stopped)) => Err(pb::Refusal::Stopped),
             Err(_) => Err(pb::Refusal::Unconfirmed),
@@ -272,7 +276,7 @@ impl ReadIndex {
 
 impl ReadIndexInner {
     async fn index(&self) -> Result<u64, Stopped> {
-        self.batches.join(|| self.fetch_index()).await
+        self.batches.join(|| self.fetch_index(None)).await
     }
 
     /// Like [`Self::index`], with a deadline and the errors that clients see.
@@ -295,7 +299,7 @@ impl ReadIndexInner {
     /// etcd fails all reads on a leader change, and its clients do not retry all of them: a login
     /// fails for good. No client retry is needed here, because any leader's index is taken after
     /// the batch started.
-    async fn fetch_index(&self) -> Result<u64, Stopped> {
+    async fn fetch_index(&self, grant: Option<Grant>) -> Result<u64, Stopped> {
         let (leader_change, mut leader) = (self.consensus.leader_change(), 0);
         loop {
             let leader_view = leader_change.view();
@@ -310,7 +314,7 @@ impl ReadIndexInner {
             let attempt = match now {
                 0 => Err(AttemptError::NotLeader),
                 _ if now == self.consensus.member_id() => leader_change
-                    .unless_replaced(leader_view, self.index_as_leader())
+                    .unless_replaced(leader_view, self.index_as_leader(grant))
                     .await
                     .unwrap_or(Err(AttemptError::NotLeader)),
                 _ => leader_change
@@ -330,18 +334,9 @@ impl ReadIndexInner {
         }
     }
 
-    /// Makes one attempt for a follower. Its request already stands for a batch of reads, so
-    /// waiting for a batch here too would only add a round trip.
-    async fn index_for(&self, from: u64, granted_term: u64) -> Option<u64> {
-        let taken =
-            self.indexes.join(|| async { self.take_index().await.map(Arc::new) }).await.ok()?;
-        let granted = taken.granted_by(self.consensus.member_id(), from, granted_term);
-        self.confirm(&taken, granted).await.then_some(taken.index)
-    }
-
-    async fn index_as_leader(&self) -> Result<u64, AttemptError> {
+    async fn index_as_leader(&self, grant: Option<Grant>) -> Result<u64, AttemptError> {
         let taken = self.take_index().await?;
-        let granted = BTreeSet::from([self.consensus.member_id()]);
+        let granted = taken.granted_by(self.consensus.member_id(), grant);
         self.confirm(&taken, granted).await.then_some(taken.index).ok_or(AttemptError::Unconfirmed)
     }
 
@@ -411,10 +406,10 @@ impl ReadIndexInner {
         }
         let others: BTreeSet<u64> =
             voters.iter().flatten().copied().filter(|id| *id != me).collect();
-        let mut order = self.in_order(others);
-        let unasked = granted.clone();
-        let mut to_send = Vec::from_iter(order.iter().copied().filter(|id| !unasked.contains(id)));
-        let mut later = to_send.split_off(taken.missing(&granted).min(to_send.len()));
+        let mut order = self.order.of(others);
+        order.retain(|id| !granted.contains(id));
+        let mut later = order.clone();
+        let mut to_send = Vec::from_iter(later.drain(..taken.missing(&granted).min(order.len())));
         let mut responses = FuturesUnordered::new();
         let mut hedge = std::pin::pin!(tokio::time::sleep(HEDGE_DELAY));
         loop {
@@ -435,18 +430,8 @@ impl ReadIndexInner {
         if !responses.is_empty() {
             tokio::spawn(responses.for_each(|_| std::future::ready(())));
         }
-        // A follower's request does not move it up, because it may be far away.
-        order.sort_by_key(|id| !granted.contains(id) || unasked.contains(id));
-        *self.last_confirmers.lock() = order;
+        self.order.move_back(&order[..order.len() - later.len()], &granted);
         true
-    }
-
-    /// Orders the members so that those that confirmed most recently come first.
-    fn in_order(&self, mut ids: BTreeSet<u64>) -> Vec<u64> {
-        let mut order = self.last_confirmers.lock().clone();
-        order.retain(|id| ids.remove(id));
-        order.extend(ids);
-        order
     }
 
     fn confirm_by(&self, id: u64, term: u64) -> impl Future<Output = (u64, bool)> + Send + 'static {

@@ -4,7 +4,7 @@
 //! Raft is given: a leader needs a quorum of votes, and commits only while a quorum is in its term.
 //! The decisions are the real [`VoteCell::allows`] and those of [`Unconfirmed`].
 
-use super::Unconfirmed;
+use super::{Grant, Unconfirmed};
 use rusd_storage::raft::VoteCell;
 use rusd_storage::raft::types::Vote;
 use stateright::{Checker, HasDiscoveries, Model, Property};
@@ -151,9 +151,9 @@ impl Model for Reads {
                 state.request = Some((follower, leader, if grants { term } else { 0 }));
             }
             Action::ServeRequest => {
-                let (follower, leader, granted_term) = state.request.take()?;
+                let (from, leader, term) = state.request.take()?;
                 let taken = self.take_index(&state, leader)?;
-                let granted = taken.granted_by(leader, follower, granted_term);
+                let granted = taken.granted_by(leader, Some(Grant { from, term }));
                 if taken.is_quorum(&granted) {
                     state.served = Some(taken.index);
                 } else {
