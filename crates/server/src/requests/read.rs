@@ -298,7 +298,7 @@ impl ReadIndexInner {
     /// Runs one batch until it has an index, waiting for a leader and following leader changes.
     /// etcd fails all reads on a leader change, and its clients do not retry all of them: a login
     /// fails for good. No client retry is needed here, because any leader's index is taken after
-    /// the batch started.
+    /// the batch started. `grant` is set if the batch is a follower's, which has asked this leader.
     async fn fetch_index(&self, grant: Option<Grant>) -> Result<u64, Stopped> {
         let (leader_change, mut leader) = (self.consensus.leader_change(), 0);
         loop {
@@ -430,6 +430,7 @@ impl ReadIndexInner {
         if !responses.is_empty() {
             tokio::spawn(responses.for_each(|_| std::future::ready(())));
         }
+        // `later` is the end of `order` that was never asked.
         self.order.move_back(&order[..order.len() - later.len()], &granted);
         true
     }
