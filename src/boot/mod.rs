@@ -89,8 +89,6 @@ const CONSENSUS_THREADS: usize = 2;
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(3);
 /// How long open requests may continue on a removed member.
 const REMOVED_DRAIN_TIMEOUT: Duration = Duration::from_millis(500);
-/// After this long, an embedded member skips the remaining steps of its shutdown.
-const EMBEDDED_SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long startup waits for the cluster version.
 const CLUSTER_VERSION_TIMEOUT: Duration = Duration::from_millis(500);
 /// Polling interval for conditions that have no notification.
@@ -235,12 +233,15 @@ impl Runtimes {
         owner: &Owner<'_>,
     ) -> Result<Exit, BootError> {
         let front = self.front.handle().clone();
-        let deadline = shutdown_deadline(&owner.request, config.is_embedded);
+        let deadline = shutdown::deadline(&owner.request, config.is_embedded);
         self.consensus.block_on(async {
             tokio::select! {
                 exit = run_member(Arc::new(config), ports, secured, ready, front, owner) => exit,
                 () = deadline => {
-                    tracing::warn!("shutdown timed out, exiting; acknowledged writes are safe in the log");
+                    tracing::warn!(
+                        "shutdown timed out, exiting; acknowledged writes are safe in the log. The \
+                         next start needs the journal's files"
+                    );
                     Ok(Exit::TimedOut)
                 }
             }
@@ -258,21 +259,6 @@ fn runtime(name: String, threads: usize) -> Result<Runtime, BootError> {
         .enable_all()
         .build()
         .map_err(BootError::Threads)
-}
-
-/// Resolves when the member must stop unconditionally. A hanging disk, or a startup that waits for
-/// peers, must not block the exit.
-async fn shutdown_deadline(request: &StopRequest, is_embedded: bool) {
-    request.stop.cancelled().await;
-    if is_embedded {
-        // Its threads are joined in any case, so a shorter deadline would save no time.
-        return tokio::time::sleep(EMBEDDED_SHUTDOWN_TIMEOUT).await;
-    }
-    let forced = async {
-        request.force.cancelled().await;
-        tokio::time::sleep(shutdown::FORCED_CLOSE_TIMEOUT).await;
-    };
-    let _ = tokio::time::timeout(DRAIN_TIMEOUT * 3, forced).await;
 }
 
 async fn run_member(

@@ -15,7 +15,7 @@
 //! as it may be killed at any time.
 
 use super::listeners::Listeners;
-use super::{StopRequest, deletion_wait, notify};
+use super::{DRAIN_TIMEOUT, StopRequest, deletion_wait, notify};
 use parking_lot::Mutex;
 use rusd_frontend::http::serve;
 use rusd_server::{Server, continuous};
@@ -28,12 +28,40 @@ use std::time::Duration;
 const LEADER_TRANSFER_TIMEOUT: Duration = Duration::from_secs(2);
 /// A shutdown that takes longer logs what it waits for.
 const LOG_AFTER_SECS: u64 = 1;
-/// Interval between checks whether a log line is due.
+/// Interval between checks whether a log line or the deadline is due.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// How often watchers learn the revision while requests drain.
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(400);
 /// How long the store may take to close after a second signal.
-pub const FORCED_CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
+const FORCED_CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
+/// After this long, an embedded member skips the remaining steps of its shutdown.
+const EMBEDDED_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// Resolves when the member must stop unconditionally. A hanging disk, or a startup that waits for
+/// peers, must not block the exit.
+pub async fn deadline(request: &StopRequest, is_embedded: bool) {
+    request.stop.cancelled().await;
+    if is_embedded {
+        // Its threads are joined in any case, so a shorter deadline would save no time.
+        return sleep_while_running(EMBEDDED_TIMEOUT).await;
+    }
+    let forced = async {
+        request.force.cancelled().await;
+        sleep_while_running(FORCED_CLOSE_TIMEOUT).await;
+    };
+    tokio::select! {
+        () = sleep_while_running(DRAIN_TIMEOUT * 3) => {}
+        () = forced => {}
+    }
+}
+
+/// Sleeps in short steps, so that a pause of the process counts as one step. A pause, such as the
+/// migration of a virtual machine, does not show that the disk hangs.
+async fn sleep_while_running(duration: Duration) {
+    for _ in 0..duration.as_millis().div_ceil(POLL_INTERVAL.as_millis()) {
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+}
 
 /// What the shutdown is waiting for.
 #[derive(Debug, Default)]
@@ -163,5 +191,31 @@ async fn transfer_leadership(server: &Server) {
     match server.members.leader_transfer().to_best(LEADER_TRANSFER_TIMEOUT).await {
         Ok(to) => tracing::info!(to = format!("{to:x}"), "transferred leadership"),
         Err(error) => tracing::warn!(%error, "leader transfer failed"),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use futures::FutureExt;
+    use tokio::time::{Instant, advance};
+
+    #[tokio::test(start_paused = true)]
+    async fn a_pause_of_the_process_leaves_the_time_to_close_the_store() {
+        for (is_embedded, is_forced, allowed_secs) in
+            [(false, false, 9), (false, true, 2), (true, false, 30)]
+        {
+            let request = StopRequest::default();
+            request.stop.cancel();
+            if is_forced {
+                request.force.cancel();
+            }
+            let mut deadline = std::pin::pin!(deadline(&request, is_embedded));
+            assert_eq!(deadline.as_mut().now_or_never(), None);
+            advance(Duration::from_secs(60)).await;
+            let resumed = Instant::now();
+            deadline.await;
+            assert_eq!(resumed.elapsed() + POLL_INTERVAL, Duration::from_secs(allowed_secs));
+        }
     }
 }
