@@ -154,6 +154,13 @@ pub fn inherit(eras: &[Era], descent: &Descent, start: i64) -> Vec<Operation> {
     inherited
 }
 
+/// The gaps of the parent that a new log can have. Without a bump, that log begins where the
+/// parent's watchers were, so it can reach back before a raise of the revision.
+pub fn inherit_gaps(parent: &Era, descent: &Descent) -> Vec<RangeInclusive<i64>> {
+    let kept = |gap: &RangeInclusive<i64>| *gap.start()..=*gap.end().min(descent.kept.end());
+    parent.log.gaps.iter().filter(|_| !descent.is_bumped).map(kept).collect()
+}
+
 /// Checks the log of a new era against its parent.
 pub fn check(parent: &Era, child: &Log, descent: &Descent) -> Vec<Violation> {
     let Descent { kept, is_bumped, .. } = descent;

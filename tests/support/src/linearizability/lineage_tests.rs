@@ -1,9 +1,10 @@
 //! The checks of a lost history must accept each right base, and reject each kind of wrong one.
 
+use crate::linearizability::checker;
 use crate::linearizability::history::{
     Call, Change, Log, Op, OpResult, Operation, Response, State, Version,
 };
-use crate::linearizability::lineage::{Descent, Era, check};
+use crate::linearizability::lineage::{Descent, Era, check, inherit_gaps};
 use std::ops::RangeInclusive;
 
 const BUMPED: i64 = 1_000_000_000;
@@ -15,15 +16,16 @@ fn entry(revision: i64) -> (String, Version) {
     (format!("lin/{revision}"), version)
 }
 
+fn write(revision: i64) -> Operation {
+    let (key, Version { value, .. }) = entry(revision);
+    let success = vec![Op::Put { key, value }];
+    let call = Call::Write { plain: true, compares: vec![], success, failure: vec![] };
+    let answer = Response::Wrote { revision, succeeded: true, done: vec![OpResult::Put(None)] };
+    Operation { client: 0, member: None, start: 1, end: 2, call, answer }
+}
+
 /// The revisions 2 to 5 were acknowledged, and the watchers have received those up to 4.
 fn parent() -> Era {
-    let write = |revision| {
-        let (key, Version { value, .. }) = entry(revision);
-        let success = vec![Op::Put { key, value }];
-        let call = Call::Write { plain: true, compares: vec![], success, failure: vec![] };
-        let answer = Response::Wrote { revision, succeeded: true, done: vec![OpResult::Put(None)] };
-        Operation { client: 0, member: None, start: 1, end: 2, call, answer }
-    };
     Era { operations: (2..=5).map(write).collect(), log: Log::new((2..=4).map(changes)) }
 }
 
@@ -75,4 +77,20 @@ fn without_a_bump_the_kept_writes_continue_the_base() {
     };
     assert!(accepts(changes(5)));
     assert!(!accepts((5, changes(6).1)));
+}
+
+#[test]
+fn a_log_may_have_only_those_gaps_of_its_parent_that_it_keeps() {
+    let mut parent = parent();
+    parent.log.gaps.push(6..=9);
+    let accepts = |kept, is_bumped, after_gap| {
+        let gaps = inherit_gaps(&parent, &Descent { parent: 0, kept, is_bumped });
+        let later = Log::new([5, after_gap].map(changes));
+        let child = Log { start: 4, base: state(&[2, 3, 4]), gaps, ..later };
+        checker::check(&[5, after_gap].map(write), &child).is_empty()
+    };
+    assert!(accepts(10..=i64::MAX, false, 10));
+    assert!(!accepts(10..=i64::MAX, false, 11));
+    assert!(!accepts(5..=5, false, 10));
+    assert!(!accepts(10..=i64::MAX, true, 10));
 }

@@ -163,11 +163,12 @@ impl Recording {
         let mut violations = Vec::new();
         let revisions = watch_checker::merge(&moments[..FULL_WATCHERS], &mut violations).revisions;
         let gaps = self.shared.gaps.lock().expect("no panic while held").clone();
-        let log = Log { revisions, end, gaps, ..base.clone() };
+        let mut log = Log { revisions, end, gaps, ..base.clone() };
         let mut operations = self.shared.history();
         // Before its promotion, a standby has responded from the old history.
         operations.retain(|operation| past_revision(operation).is_none_or(|it| it >= log.start));
         if let Some(descent) = &self.descent {
+            log.gaps.extend(lineage::inherit_gaps(&self.eras[descent.parent], descent));
             operations.extend(lineage::inherit(&self.eras, descent, log.start));
             violations.extend(lineage::check(&self.eras[descent.parent], &log, descent));
         }
