@@ -86,7 +86,8 @@ impl Seat {
         self.wipes.update(|count| count + 1);
     }
 
-    fn has_just_begun(&self) -> bool {
+    /// Whether its process may have no handler for signals yet.
+    pub fn has_just_begun(&self) -> bool {
         self.started_at.get().is_some_and(|at| at.elapsed() < SUPERVISION_INTERVAL)
     }
 

@@ -40,6 +40,11 @@ async fn roll_out(cluster: &Cluster, seats: &[usize], is_former: bool) {
             if state.is_former.get() == is_former {
                 break;
             }
+            // A lone voter serves within milliseconds. `terminate` would kill so young a process,
+            // and so leave its journals again.
+            while state.has_just_begun() {
+                sleep(RETRY_DELAY).await;
+            }
         }
     }
 }
