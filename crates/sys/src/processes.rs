@@ -15,6 +15,11 @@ use std::net::SocketAddr;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
+/// How often `/proc/locks` is read before a file counts as not locked. The kernel returns that list
+/// in pieces, and finds each piece by its position. So if any process releases a lock between two
+/// pieces, the later locks move up, and one of them is left out.
+const LOCK_LIST_READS: usize = 10;
+
 /// A process on this host.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Process {
@@ -155,11 +160,15 @@ pub fn lock_holder(path: &Path) -> Option<Process> {
     }
     let file = fs::metadata(path).ok()?;
     let path = path.canonicalize().ok()?;
-    let locks = proc_files::read("/proc/locks");
     let device = (rustix::fs::major(file.dev() as _), rustix::fs::minor(file.dev() as _));
-    // On some file systems `stat` reports a different device than `/proc/locks`.
-    let mut found = locks_of(&locks, file.ino()).map(|(pid, on)| (Process { pid }, on == device));
-    found.find(|(process, is_same)| *is_same || process.has_open(&path)).map(|(process, _)| process)
+    (0..LOCK_LIST_READS).find_map(|_| {
+        let locks = proc_files::read("/proc/locks");
+        locks_of(&locks, file.ino()).find_map(|(pid, on)| {
+            let process = Process { pid };
+            // On some file systems `stat` reports a different device than `/proc/locks`.
+            (on == device || process.has_open(&path)).then_some(process)
+        })
+    })
 }
 
 /// Finds the locks on an inode in `/proc/locks`, each with its process and device.
@@ -246,5 +255,23 @@ mod tests {
         );
         drop(port);
         assert_eq!(port_owner(at), None);
+    }
+
+    #[test]
+    fn a_lock_is_found_while_others_are_released() {
+        let files = [(); 200].map(|()| tempfile::NamedTempFile::new().expect("a file"));
+        let (held, others) = files.split_at(150);
+        let lock = |file: &tempfile::NamedTempFile| file.as_file().lock().expect("it is free");
+        held.iter().for_each(lock);
+        let is_missed = |file: &&tempfile::NamedTempFile| lock_holder(file.path()).is_none();
+        let missed = std::thread::scope(|scope| {
+            let search = scope.spawn(|| held.iter().cycle().take(900).filter(is_missed).count());
+            while !search.is_finished() {
+                others.iter().for_each(lock);
+                others.iter().for_each(|file| file.as_file().unlock().expect("it is locked"));
+            }
+            search.join().expect("no panic")
+        });
+        assert_eq!(missed, 0);
     }
 }
