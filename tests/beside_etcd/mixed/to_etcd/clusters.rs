@@ -57,8 +57,6 @@ async fn killed_under_load_and_converted_in_every_order(etcd: Etcd) {
         for member in &mut cluster.members {
             member.process().signal(libc::SIGKILL);
         }
-        // rusd has had such transactions, so the conversion meets them with every version.
-        shared.txns_read_past.store(etcd == Etcd::V3_7, Ordering::Relaxed);
         for member in order {
             cluster.kill(member);
             switch(&mut cluster, member, etcd);

@@ -62,9 +62,6 @@ pub struct Shared {
     pub newest: AtomicI64,
     /// History may be compacted up to this revision, because all watchers have recorded it.
     pub compactable: AtomicI64,
-    /// Whether a transaction may read a past revision. If that is compacted, the members of etcd
-    /// 3.5 and 3.6 diverge: one rejects the writes, and the others apply them (etcd-io/etcd#18667).
-    pub txns_read_past: AtomicBool,
     /// A client pauses for less than this many milliseconds after each operation.
     pub pause_millis: AtomicUsize,
     /// The user and the password with which the clients log in, if they do.
@@ -96,7 +93,6 @@ impl Shared {
             stop: AtomicBool::new(false),
             newest: AtomicI64::new(1),
             compactable: AtomicI64::new(0),
-            txns_read_past: AtomicBool::new(true),
             pause_millis: AtomicUsize::new(8),
             login: OnceLock::new(),
             history: Mutex::default(),
@@ -275,7 +271,6 @@ pub async fn client(shared: Arc<Shared>, number: usize, seed: u64, value_bytes_m
         let member = shared.choose(&mut chooser.random);
         let channel = channels[member].clone();
         shared.log_in(&channel, &token).await;
-        chooser.txns_read_past = shared.txns_read_past.load(Ordering::Relaxed);
         let call = chooser.choose(
             shared.newest.load(Ordering::Relaxed),
             shared.compactable.load(Ordering::Relaxed),

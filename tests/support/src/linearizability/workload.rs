@@ -27,8 +27,6 @@ pub struct Chooser {
     known: BTreeMap<String, Version>,
     /// The key of the previous operation, if that wrote the key's shared text.
     shared_key: Option<String>,
-    /// Whether a transaction may read a past revision.
-    pub(super) txns_read_past: bool,
 }
 
 impl Chooser {
@@ -41,7 +39,6 @@ impl Chooser {
             value_bytes_max,
             known: BTreeMap::new(),
             shared_key: None,
-            txns_read_past: true,
         }
     }
 
@@ -128,9 +125,7 @@ impl Chooser {
                 1 => success.push(Op::Delete { from: other.clone(), to: None }),
                 2 => success.insert(0, Op::Get { key: other.clone() }),
                 3 => compares.push(self.compare(&other)),
-                4 if self.txns_read_past => {
-                    success.push(Op::GetPast { key: other.clone(), revision: self.past(newest) })
-                }
+                4 => success.push(Op::GetPast { key: other.clone(), revision: self.past(newest) }),
                 _ => {}
             }
         }
