@@ -98,7 +98,8 @@ for name in "${names[@]}"; do
             sources=("$merged"/*.go)
         fi
         # etcd's releases are built with Go 1.26. The JSON parser of Go 1.27 words its errors differently.
-        export GOEXPERIMENT=nojsonv2
+        # promtool imports the new parser by name, and no test reads its errors.
+        [ "$name" = promtool ] || export GOEXPERIMENT=nojsonv2
         CGO_ENABLED=0 go "${build[@]}" -trimpath -tags "$tags" -ldflags "$flags" -o "$out/$name" "${sources[@]}"
     )
     echo "$sum" >"$stamp"
